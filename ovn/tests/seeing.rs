@@ -20,7 +20,7 @@ use basalt_ovn::trace::{self, End, Names, PacketError, Payload};
 use basalt_ovn::{nb::Rows, topology};
 use uuid::Uuid;
 
-use bed::{Central, unmet};
+use bed::{Central, lacks};
 
 const OURS: Uuid = Uuid::from_u128(0xba5a17);
 const TOOLS: &[&str] = &["ovsdb-server", "ovsdb-tool", "ovn-nbctl", "ovn-sbctl", "ovn-northd", "ovn-trace"];
@@ -70,7 +70,7 @@ fn port(n: u8) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_are_traced_to_their_end() {
-    if unmet(TOOLS) {
+    if lacks(TOOLS) {
         return;
     }
     let mut central = Central::start();
@@ -111,7 +111,7 @@ async fn packets_are_traced_to_their_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn problems_of_a_network_are_found() {
-    if unmet(TOOLS) {
+    if lacks(TOOLS) {
         return;
     }
     let mut central = Central::start();

@@ -24,7 +24,7 @@ use basalt_step::user_error::answer;
 use basalt_storage::shift::Ids;
 use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_transfer::{Connection, FetchOptions, Link, Scratch, Target, Transport, fetch};
+use basalt_transfer::{Connection, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
 use basalt_types::backup_file::{Config, Index};
 use tokio::fs::File;
 use tokio::io::DuplexStream;
@@ -194,7 +194,7 @@ impl Landing {
     async fn receive(&mut self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
         let scratch = self.transfer.scratch.clone();
-        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: Transport::Any };
+        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: StreamFormat::Any };
         if let Some(session) = self.transfer.answer.session.clone() {
             return self.session(target, &session).await;
         }

@@ -23,7 +23,7 @@ use crate::netlink::{self, Change};
 use crate::state::{self, State};
 use crate::{
     BridgeSpec, Error, HwAddr, IfName, Lease, Link, PortRules, Scope, Translation, dnsmasq, firewall, foreign, ports,
-    sysctl, translation,
+    proxy_nat, sysctl,
 };
 
 const MAC: &str = "mac";

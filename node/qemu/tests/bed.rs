@@ -14,10 +14,10 @@ use basalt_driver::host::{find_program, instances};
 use basalt_driver::{
     Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Nic, Vm, testing,
 };
+use basalt_model::InstanceId;
 use basalt_model::device::{DiskLimits, NicBus};
 use basalt_model::hardware::Nodes;
 use basalt_model::instance::StopMode;
-use basalt_model::{Epoch, Generation, InstanceId};
 use basalt_qemu::QemuDriver;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
 use basalt_vm::{Options, agent};

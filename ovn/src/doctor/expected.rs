@@ -62,7 +62,7 @@ pub fn wanted(state: &ClusterState, network: &model::Network) -> ExpectedNetwork
     let mut ports = Vec::new();
     for port in port::all(state).into_iter().filter(|port| port.network.is(network)) {
         let label = label(&port);
-        if let Some(why) = address::lacking(state, port.instance.id, &port.device) {
+        if let Some(why) = address::missing(state, port.instance.id, &port.device) {
             unmet.push(Finding::error(
                 Component::State,
                 format!("{label} cannot be used: {why}"),

@@ -86,7 +86,7 @@ pub(crate) enum KeyCommand<A: Args> {
 }
 
 impl<A: Args> KeyCommand<A> {
-    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: fn(A) -> Path) -> Result<()> {
+    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: impl FnOnce(A) -> Path) -> Result<()> {
         match self {
             KeyCommand::Get { object, key } => get::<T>(client, path(object), &key).await,
             KeyCommand::Set { object, pairs } => set::<T>(client, path(object), &pairs).await,

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use basalt_model::Epoch;
 use basalt_model::instance::{Instance, Kind};
-use basalt_model::{Epoch, Generation};
 
 use super::*;
-use crate::{Container, Drivers, Guest, Limits, RootFs, Vm, testing};
+use crate::{Container, Drivers, Guest, RootFs, Vm, testing};
 
 fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);

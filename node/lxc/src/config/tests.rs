@@ -8,7 +8,6 @@ use basalt_driver::{
 use basalt_model::device::{DiskLimits, FileKind, Gateway, Ipvlan, Vlans};
 use basalt_model::id_map::parse_host_ids;
 use basalt_model::instance::{Ability, Engine};
-use basalt_model::{Epoch, Generation};
 
 use super::*;
 use crate::device::{Device, of_config};

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use basalt_driver::{Container, Guest, GuestAccess, GuestSpec, IdMap, InstanceDriver, Limits, RootFs, testing};
+use basalt_driver::{Container, Guest, GuestAccess, GuestSpec, IdMap, InstanceDriver, RootFs, testing};
 use basalt_lxc::{LxcDriver, LxcOptions};
+use basalt_model::InstanceId;
 use basalt_model::instance::StopMode;
-use basalt_model::{Epoch, Generation, InstanceId};
 use basalt_runtime::{HostRunner, Shutdown, Supervisor};
 
 const APPLETS: [&str; 18] = [

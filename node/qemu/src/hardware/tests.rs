@@ -8,7 +8,6 @@ use basalt_driver::testing::{disk_that_needs, nic_that_needs};
 use basalt_driver::{Attachment, Disk, FirmwareKind, Guest, Limits, Medium, Nic, SwitchPort};
 use basalt_model::device::{DiskIo, DiskLimits, NicBus};
 use basalt_model::instance::{Ability, Engine};
-use basalt_model::{Epoch, Generation};
 
 use super::*;
 

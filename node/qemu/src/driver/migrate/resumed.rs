@@ -45,7 +45,6 @@ impl Description {
 #[cfg(test)]
 mod tests {
     use basalt_driver::FirmwareKind;
-    use basalt_model::{Epoch, Generation};
 
     use super::*;
     use crate::driver::vm_record::VmRecord;

@@ -28,7 +28,7 @@ pub(crate) struct ReceiveRequest {
     old: Option<Instance>,
     payload_kind: PayloadKind,
     name: InstanceName,
-    place: import::ReceiveRequest,
+    place: import::ImportOptions,
     config: wire::Instance,
     start: bool,
     /// Without snapshots.
@@ -72,7 +72,7 @@ impl ReceiveRequest {
             body.architecture
         };
         let target = new_instance::target(call, &project)?;
-        let place = import::ReceiveRequest { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
+        let place = import::ImportOptions { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
         let config = wire::Instance {
             name: name.to_string(),
             description: body.description,
