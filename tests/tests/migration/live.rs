@@ -44,7 +44,7 @@ pub(super) fn noise() -> Vec<u8> {
     noise
 }
 
-/// Three nodes, with a container `c` that counts and has 64 MiB of other files, and a storage volume if it `has_volume` one.
+/// Three nodes, with a container `c` that counts and has 64 MiB of other files, and a storage volume if `has_volume`.
 pub(super) fn counting(has_volume: bool) -> Result<Testbed> {
     let bed = cluster()?;
     let api = bed.nodes[0].api();

@@ -23,7 +23,7 @@ pub(super) fn counted(node: &Node) -> Result<String> {
     vms::until(node, "v1", "the agent of v1 responds", read)
 }
 
-/// Three nodes, with a virtual machine `v1` that counts. If it `has_volume` storage volumes, these are a disk and a CD.
+/// Three nodes, with a virtual machine `v1` that counts. With `has_volume`, it has a disk volume and a CD.
 pub(super) fn counting(has_volume: bool) -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
     let node = &bed.nodes[0];
