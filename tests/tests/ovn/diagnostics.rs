@@ -6,6 +6,7 @@ use basalt_tests::testbed::Node;
 use basalt_tests::wait;
 use serde_json::{Value, json};
 
+use super::faults::active_gateway;
 use super::world::{TIMEOUT, World};
 
 /// Returns what a command prints, and its exit code.
@@ -40,8 +41,9 @@ pub(super) fn operators_see_paths_and_problems(world: &World) {
     world.reaches("c1", outside);
 
     // Any member knows the path, even one without an instance.
-    let active = super::faults::active_gateway(world).unwrap();
     wait::until("the third member reports the path", TIMEOUT, || {
+        // Read in each attempt: OVN moves the gateway whenever a BFD session changes its state.
+        let active = active_gateway(world)?;
         let state = third.api().get("/1.0/networks/inner/state")?;
         anyhow::ensure!(state["ovn"]["chassis"] == json!(active), "{state}");
         let info = third.basalt(&["network", "info", "inner"])?;
@@ -68,8 +70,13 @@ pub(super) fn operators_see_paths_and_problems(world: &World) {
         wait_output(first, &["network", "trace", "c1", &to], &format!("delivered to eth0 of c2 on {}", names[1]), 0);
     assert!(trace.contains("switch of inner  comes in from eth0 of c1"), "{trace}");
     let out = outside.to_string();
-    let leaves = format!("leaves by outside, through {active}");
-    let trace = wait_output(first, &["network", "trace", "c1", &out, "--protocol", "tcp", "--port", "80"], &leaves, 0);
+    let trace = wait::until("a trace leaves through the active gateway", TIMEOUT, || {
+        let leaves = format!("leaves by outside, through {}", active_gateway(world)?);
+        let trace = first.basalt(&["network", "trace", "c1", &out, "--protocol", "tcp", "--port", "80"])?;
+        anyhow::ensure!(trace.contains(&leaves), "{leaves:?} is not in {trace}");
+        Ok(Some(trace))
+    })
+    .unwrap();
     assert!(trace.contains("is routed to the uplink") && trace.contains("(NAT)"), "{trace}");
     wait_output(third, &["network", "trace", "c1", "10.200.1.1"], "answered by the router", 0);
     wait_output(third, &["network", "trace", "c1", "10.200.1.77"], "no interface of network inner has 10.200.1.77", 1);
