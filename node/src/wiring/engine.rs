@@ -19,6 +19,7 @@ use basalt_qemu::QemuDriver;
 use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
 use basalt_vm::Options;
+use futures_util::future::join_all;
 
 use crate::announce::{Abilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
@@ -92,14 +93,12 @@ pub(super) async fn abilities(
     engine: &Built,
     runner: &Arc<dyn CommandRunner>,
 ) -> (Abilities, HostFacts) {
-    let storage_drivers = storage(runner, config.engine).await;
-    let mut probes = BTreeMap::new();
-    for driver in engine.drivers.all() {
-        let probe = driver.probe().await;
-        for shortfall in &probe.missing {
-            tracing::warn!("{shortfall}");
-        }
-        probes.insert(driver.engine(), probe);
+    // Each probe starts programs, and the API is not served before all have finished.
+    let probes = join_all(engine.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
+    let (storage_drivers, probes) = tokio::join!(storage(runner, config.engine), probes);
+    let mut probes = BTreeMap::from_iter(probes);
+    for shortfall in probes.values().flat_map(|probe| &probe.missing) {
+        tracing::warn!("{shortfall}");
     }
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
     let emulates = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);

@@ -197,7 +197,8 @@ enum NextFrame<'a> {
 
 /// Classifies what should be the next frame: `rest` begins at `offset` in the file.
 fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> NextFrame<'a> {
-    let zero = |bytes: &[u8]| bytes.iter().all(|b| *b == 0);
+    // Slices are compared with `memcmp`, which matters for the megabytes of zeros at the end of a segment.
+    let zero = |bytes: &[u8]| bytes.chunks(SECTOR).all(|chunk| *chunk == [0; SECTOR][..chunk.len()]);
     if rest.len() < FRAME_HEADER {
         return if zero(rest) { NextFrame::End } else { NextFrame::Torn };
     }
