@@ -3,7 +3,7 @@
 //! ```text
 //!  source: handler --Parcel--> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
 //!                                                                        handler: what of it is wanted, makes records
-//!                                                                        '--> bring: an Arrival for them
+//!                                                                        '--> bring: their content, then end
 //! ```
 //! Either side may be the one that connects.
 
@@ -85,14 +85,10 @@ pub trait Incoming: Send {
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
     /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
-    fn bring(
-        self: Box<Self>,
-        id: VolumeId,
-        snapshots: Vec<SnapshotId>,
-        notify: Box<ProgressSink>,
-    ) -> Box<dyn IncomingVolume>;
-    /// Notifies the other server why the transfer is refused.
-    async fn refuse(self: Box<Self>, why: &str);
+    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume>;
+    /// Reports the result to the other server. Report success only after it is committed: in push mode the client waits
+    /// for the source alone, and then uses the copy or deletes the original.
+    async fn end(self: Box<Self>, failure: Option<String>);
 }
 
 /// Takes progress texts for as long as a transfer lasts.

@@ -111,7 +111,7 @@ async fn or_refuse<T>(incoming: Box<dyn Incoming>, begun: Result<T, Error>) -> R
     match begun {
         Ok(begun) => Ok((incoming, begun)),
         Err(error) => {
-            incoming.refuse(&error.to_string()).await;
+            incoming.end(Some(error.to_string())).await;
             Err(error)
         }
     }

@@ -5,6 +5,8 @@
 //!  files    configuration -->, name of each state -->
 //! ```
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
@@ -15,6 +17,7 @@ use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Config;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use tokio_tungstenite::tungstenite;
 
 use crate::archives::arrived;
@@ -128,21 +131,22 @@ impl Migrations for FakeMigrations {
         }
         let snapshots: Vec<(String, u64)> = serde_json::from_value(offer["snapshots"].clone()).unwrap();
         let offered = snapshots.into_iter().map(|(name, at)| Offered { name, created_at: Timestamp(at) }).collect();
-        Ok(Box::new(Crate { control, files, offered, names: Vec::new(), cluster: self.0.clone() }))
+        let files = Arc::new(Mutex::new(files));
+        Ok(Box::new(Transfer { control, files, offered, names: Vec::new(), cluster: self.0.clone() }))
     }
 }
 
 /// An incoming transfer.
-struct Crate {
+struct Transfer {
     control: Link,
-    files: Link,
+    files: Arc<Mutex<Link>>,
     offered: Vec<Offered>,
     names: Vec<String>,
     cluster: LocalCluster,
 }
 
 #[async_trait]
-impl Incoming for Crate {
+impl Incoming for Transfer {
     fn snapshots(&self) -> &[Offered] {
         &self.offered
     }
@@ -150,35 +154,29 @@ impl Incoming for Crate {
     async fn choose(&mut self, names: &[String], _: bool) -> Result<Config, PortError> {
         self.names = names.to_vec();
         self.control.send(json!({"names": names})).await?;
-        serde_json::from_value(self.files.receive().await?).map_err(gone)
+        serde_json::from_value(self.files.lock().await.receive().await?).map_err(gone)
     }
 
-    fn bring(
-        self: Box<Self>,
-        id: VolumeId,
-        snapshots: Vec<SnapshotId>,
-        notify: Box<ProgressSink>,
-    ) -> Box<dyn IncomingVolume> {
+    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.names.len(), "each needs an id");
         notify("rootfs: none of it".into());
-        Box::new(Content(id, *self))
+        Box::new(Content(id, self.files.clone(), self.names.clone(), self.cluster.clone()))
     }
 
-    async fn refuse(mut self: Box<Self>, why: &str) {
+    async fn end(mut self: Box<Self>, why: Option<String>) {
         let _ = self.control.send(json!({"why": why})).await;
     }
 }
 
-struct Content(VolumeId, Crate);
+struct Content(VolumeId, Arc<Mutex<Link>>, Vec<String>, LocalCluster);
 
 #[async_trait]
 impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Content(id, Crate { mut control, mut files, names, cluster, .. }) = *self;
+        let Content(id, files, names, cluster) = *self;
         for name in names.iter().map(String::as_str).chain([""]) {
-            assert_eq!(files.receive().await?, name);
+            assert_eq!(files.lock().await.receive().await?, name);
         }
-        arrived(&cluster, id).await?;
-        control.send(json!({})).await
+        arrived(&cluster, id).await
     }
 }

@@ -1,7 +1,7 @@
 //! The target's side.
 //!
 //! ```text
-//!  open: offer --> choose: answer, index --> bring: an Arrival --agent--> Fill: a Build, state by state --> verdict
+//!  open: offer --> choose: answer, index --> bring --agent--> fill: a Build, state by state --commit--> end: verdict
 //! ```
 
 mod tree;
@@ -57,7 +57,7 @@ pub(super) async fn open(
     let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
     let snapshots = offered(&offer, payload_kind);
     Ok(Box::new(Transfer {
-        sockets,
+        sockets: Arc::new(sockets.into()),
         payload_kind,
         answer: offer.answer(form(payload_kind), &[], false),
         offer,
@@ -85,9 +85,10 @@ fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
 }
 
 /// A volume of another server.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Transfer {
-    sockets: Sockets,
+    /// Shared by the request and the agent, which receives the content.
+    sockets: Arc<tokio::sync::Mutex<Sockets>>,
     payload_kind: PayloadKind,
     offer: Header,
     answer: Header,
@@ -107,7 +108,7 @@ impl Incoming for Transfer {
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
         self.answer = self.offer.answer(form(self.payload_kind), names, refresh);
         self.answer.session = self.offer.session().cloned();
-        let Sockets { control, files } = &mut self.sockets;
+        let Sockets { control, files } = &mut *self.sockets.lock().await;
         header::send(control, &self.answer).await.map_err(lost)?;
         if self.answer.has_index() {
             let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MOST)).await;
@@ -118,24 +119,19 @@ impl Incoming for Transfer {
         Ok(self.config.clone())
     }
 
-    fn bring(
-        self: Box<Self>,
-        id: VolumeId,
-        snapshots: Vec<SnapshotId>,
-        notify: Box<ProgressSink>,
-    ) -> Box<dyn IncomingVolume> {
-        Box::new(Landing { transfer: *self, id, snapshots, notify })
+    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume> {
+        Box::new(Content { transfer: self.clone(), id, snapshots, notify })
     }
 
-    async fn refuse(mut self: Box<Self>, why: &str) {
-        self.end(&Verdict::failed(why)).await;
+    async fn end(self: Box<Self>, failure: Option<String>) {
+        self.report(&failure.map_or(Verdict { success: true, why: None }, Verdict::failed)).await;
     }
 }
 
 impl Transfer {
     /// Reports the result to the other side, and gives it time to close the connection.
-    async fn end(&mut self, verdict: &Verdict) {
-        let control = &mut self.sockets.control;
+    async fn report(&self, verdict: &Verdict) {
+        let control = &mut self.sockets.lock().await.control;
         if header::send(control, verdict).await.is_ok() {
             let _ = tokio::time::timeout(LINGER, header::verdict(control)).await;
         }
@@ -156,21 +152,21 @@ impl Transfer {
 }
 
 /// A volume of another server that has a record here.
-struct Landing {
+struct Content {
     transfer: Transfer,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
     notify: Box<ProgressSink>,
 }
 
-impl std::fmt::Debug for Landing {
+impl std::fmt::Debug for Content {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Landing").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("Content").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl IncomingVolume for Landing {
+impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let (id, incoming_volumes) = (self.id, Arc::clone(&self.transfer.incoming_volumes));
         incoming_volumes.offer(id, self).await.map_err(refused)
@@ -178,20 +174,19 @@ impl IncomingVolume for Landing {
 }
 
 #[async_trait]
-impl Fill for Landing {
-    async fn fill(mut self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+impl Fill for Content {
+    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let filled = self.receive(store, to).await;
-        let verdict = match &filled {
-            Ok(()) => Verdict { success: true, why: None },
-            Err(error) => Verdict::failed(answer(error.to_string())),
-        };
-        self.transfer.end(&verdict).await;
+        if let Err(error) = &filled {
+            // Immediately, or the source may fail first, with a less specific error.
+            self.transfer.report(&Verdict::failed(answer(error.to_string()))).await;
+        }
         filled
     }
 }
 
-impl Landing {
-    async fn receive(&mut self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+impl Content {
+    async fn receive(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
         let scratch = self.transfer.scratch.clone();
         let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: StreamFormat::Any };
@@ -212,7 +207,7 @@ impl Landing {
     }
 
     /// Fetches the volume of another cluster in a session.
-    async fn session(&mut self, target: Target<'_>, offer: &Offer) -> Result<(), StepError> {
+    async fn session(&self, target: Target<'_>, offer: &Offer) -> Result<(), StepError> {
         let all = self.transfer.offer.names.iter().zip(&offer.snapshots);
         let wanted = all.filter(|(name, _)| self.transfer.answer.names.contains(name));
         let theirs = wanted.map(|(_, id)| id.parse().map_err(wrong)).collect::<Result<Vec<SnapshotId>, StepError>>()?;
@@ -231,7 +226,7 @@ impl Landing {
         let (from, to) = tokio::io::split(near);
         let link = Once(Mutex::new(Some(far)));
         let meter = Mutex::new(Meter::new("volume", None, &*self.notify));
-        let Sockets { control, files } = &mut self.transfer.sockets;
+        let Sockets { control, files } = &mut *self.transfer.sockets.lock().await;
         let Socket { out, input } = files;
         let count = |bytes| add(&meter, bytes);
         let carry = async { tokio::try_join!(pass_out(from, out, &|_| ()), pass_in(input, to, &count)).map(drop) };
@@ -253,7 +248,7 @@ impl Landing {
     }
 
     /// Receives the snapshots and the volume, each into a state that begins with the one before.
-    async fn states(&mut self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
+    async fn states(&self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
         let (main, of_snapshots) = self.transfer.owners().map_err(|error| StepError::Refused(error.to_string()))?;
         if of_snapshots.len() != self.snapshots.len() {
             return Err("the other server's snapshots differ from those it offered".into());
@@ -269,7 +264,7 @@ impl Landing {
     }
 
     async fn state(
-        &mut self,
+        &self,
         build: &mut dyn Build,
         (to, keep): (&NewVolume, bool),
         ids: &Ids,
@@ -287,7 +282,7 @@ impl Landing {
         // Disks come as a whole.
         let attached = build.state(keep && form == Form::Files, size).await?;
         let features = self.transfer.answer.features(form);
-        let files = &mut self.transfer.sockets.files;
+        let files = &mut self.transfer.sockets.lock().await.files;
         let meter = Mutex::new(Meter::new("files", None, &*self.notify));
         let count = |bytes| add(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {

@@ -78,9 +78,9 @@ impl Source<'_> {
             Some(_) => {
                 // The session locks the volume itself.
                 drop(held);
-                supervised(control, self.session(epoch, files)).await
+                supervised(control, &answer, self.session(epoch, files)).await
             }
-            None => supervised(control, self.states(&store, (form, &answer), files)).await,
+            None => supervised(control, &answer, self.states(&store, (form, &answer), files)).await,
         }
     }
 
@@ -214,26 +214,31 @@ impl Source<'_> {
 }
 
 /// Does the work until the other side has said how it went.
-async fn supervised(control: &mut Socket, work: impl Future<Output = Result<(), PortError>>) -> Result<(), PortError> {
+async fn supervised(
+    control: &mut Socket,
+    answer: &Header,
+    work: impl Future<Output = Result<(), PortError>>,
+) -> Result<(), PortError> {
     let mut work = std::pin::pin!(work);
     let verdict = tokio::select! {
         done = &mut work => {
             done?;
-            return judged(header::verdict(control).await.map_err(lost)?);
+            return judged(answer, header::verdict(control).await.map_err(lost)?);
         }
         verdict = header::verdict(control) => verdict.map_err(lost)?,
     };
-    judged(verdict)?;
+    judged(answer, verdict)?;
     let late = || PortError::Unavailable("the other server closed the connection prematurely".into());
     tokio::time::timeout(LAST, work).await.map_err(|_| late())?
 }
 
-/// LXD only closes the connection. What it could not use, rsync has reported.
-fn judged(verdict: Option<Verdict>) -> Result<(), PortError> {
+/// LXD only closes the connection, and rsync reports its errors. Basalt always sends a verdict.
+fn judged(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortError> {
     match verdict {
         Some(Verdict { success: false, why }) => {
             Err(PortError::Invalid(format!("the other server could not receive it: {}", why.unwrap_or_default())))
         }
+        None if answer.session.is_some() => Err(PortError::Unavailable("the target did not confirm the copy".into())),
         Some(_) | None => Ok(()),
     }
 }
@@ -299,7 +304,9 @@ mod tests {
 
     #[test]
     fn a_refusal_has_its_reason() {
-        assert!(judged(None).is_ok() && judged(Some(Verdict { success: true, why: None })).is_ok());
-        assert!(judged(Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
+        let (lxd, basalt) = (Header::default(), Header { session: Some(Offer::default()), ..Header::default() });
+        assert!(judged(&lxd, None).is_ok() && judged(&basalt, None).is_err());
+        assert!(judged(&basalt, Some(Verdict { success: true, why: None })).is_ok());
+        assert!(judged(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
     }
 }

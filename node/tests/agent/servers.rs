@@ -117,6 +117,7 @@ async fn copy(
     };
     let (source, target, _tasks) = joined(ours).await;
     let (sender, receiver) = (near.migrations(), far.migrations());
+    let is_done = |volume: &&Volume| volume.stage == Stage::Ready && volume.job.work.is_none();
     let receiving = async {
         let mut incoming = receiver.open(target, payload_kind).await.unwrap();
         assert_eq!(incoming.snapshots().len(), snapshots.len());
@@ -126,11 +127,14 @@ async fn copy(
         far.manage(begin);
         let ids = wanted.iter().map(|one| one.id).collect();
         incoming.bring(to, ids, Box::new(|_| ())).deliver().await.unwrap();
-        let is_done = |volume: &&Volume| volume.stage == Stage::Ready && volume.job.work.is_none();
         far.until(|view| view.volumes.get(&to).filter(is_done).map(|_| ())).await;
+        incoming.end(None).await;
     };
-    let (sent, ()) = tokio::join!(sender.send(source, payload, &|_| ()), receiving);
-    sent.unwrap();
+    let sending = async {
+        sender.send(source, payload, &|_| ()).await.unwrap();
+        assert!(far.cluster.view().volumes.get(&to).filter(is_done).is_some(), "success before the commit");
+    };
+    tokio::join!(sending, receiving);
 }
 
 fn read(root: &Path) -> (String, u32, bool) {

@@ -92,7 +92,9 @@ async fn finish<W: ReceiveRequest>(
     let Begun { record, volume, snapshots, warnings } = begun;
     let incoming_volume = incoming.bring(volume, snapshots, reporter(handle));
     let delivery = Box::pin(permitted(lease, incoming_volume.deliver()));
-    W::finish(call, record, delivery, handle).await?;
+    let committed = W::finish(call, record, delivery, handle).await;
+    incoming.end(committed.as_ref().err().map(Error::to_string)).await;
+    committed?;
     let warning = (!warnings.is_empty()).then(|| ("warning".to_owned(), json!(warnings.join("; "))));
     Ok(warning.into_iter().collect())
 }
