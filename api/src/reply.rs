@@ -18,7 +18,9 @@ pub(crate) type Reply = Result<Response, Error>;
 
 /// Returns a JSON response.
 pub(crate) fn json(code: StatusCode, value: &impl Serialize) -> Response {
-    let text = serde_json::to_vec(value).unwrap_or_default();
+    // Enough for most objects, which saves several reallocations.
+    let mut text = Vec::with_capacity(2048);
+    let text = serde_json::to_writer(&mut text, value).map(|()| text).unwrap_or_default();
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use basalt_model::keys;
@@ -47,8 +47,6 @@ pub fn router(api: &Arc<Api>) -> Router {
             reply::error(Error::Internal("the request handler crashed; see the log".into()))
         }))
         .layer(from_fn_with_state(api.clone(), finish))
-        // Bodies are limited where they are read: only images may be large.
-        .layer(DefaultBodyLimit::disable())
         .with_state(api.clone())
 }
 

@@ -1,7 +1,5 @@
 //! Random secrets and hashes, as hexadecimal text.
 
-use std::fmt::Write;
-
 use basalt_model::Fingerprint;
 use rand::RngCore;
 use sha2::{Digest, Sha256};
@@ -15,10 +13,7 @@ pub fn random_secret() -> String {
 
 /// Formats bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 /// Returns the SHA-256 hash of `bytes`.

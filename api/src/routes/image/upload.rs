@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::{Body, BodyDataStream};
-use axum::extract::{FromRequest, Multipart, Query, Request};
+use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Query, Request};
 use basalt_model::{AliasName, Fingerprint, NodeId, ProfileName, ProjectName};
 use basalt_port::image::ImageUpload;
 use basalt_port::secret::hex;
@@ -44,7 +44,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn post(call: HttpCall) -> Reply {
     let header = |name| dialect::header(&call.headers, name);
     let bearer = secret::bearer(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
-    let request = call.request.take()?;
+    let mut request = call.request.take()?;
     let trusted = matches!(bearer, Bearer::Trusted);
     let fingerprint = fingerprint(request.headers())?;
     let (project, requests) = match &bearer {
@@ -63,6 +63,7 @@ async fn post(call: HttpCall) -> Reply {
     let mut upload = call.tasks.images.begin().await?;
     let mut hash = fingerprint.is_some().then(Sha256::new);
     if content_type.starts_with("multipart/form-data") {
+        DefaultBodyLimit::disable().apply(&mut request);
         let form = Multipart::from_request(request, &()).await.map_err(|e| Error::invalid("body", e.body_text()))?;
         split(form, upload.as_mut(), &mut hash).await?;
     } else {
