@@ -1,7 +1,7 @@
 //! Instances and storage volumes in transit to or from another Basalt, LXD or Incus server.
 //!
 //! ```text
-//!  source: handler --Parcel--> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
+//!  source: handler --Payload-> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
 //!                                                                        handler: what of it is wanted, makes records
 //!                                                                        '--> bring: their content, then end
 //! ```

@@ -2,7 +2,7 @@
 //! [`crate::protocol`].
 //!
 //! ```text
-//!  API --Parcel--> send ---> headers, index ---> a session of our own, if the other side is Basalt
+//!  API --Payload-> send ---> headers, index ---> a session of our own, if the other side is Basalt
 //!                                          '---> rsync and disks
 //!  API <-Incoming- receive: headers, index ---> Arrivals --agent--> Build: state by state
 //! ```

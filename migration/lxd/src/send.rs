@@ -114,7 +114,7 @@ impl Source<'_> {
             Offered { sender: sender.clone(), volume: *volume, epoch, point: *point, snapshots: snapshots.clone() };
         let sessions = Sessions::new(Arc::new(offered), sender.scratch(), sender.supervisor.clone());
         let (near, far) = tokio::io::duplex(BUFFER);
-        sessions.accept(Box::new(far));
+        sessions.accept_once(Box::new(far));
         let (from, to) = tokio::io::split(near);
         let meter = Mutex::new(Meter::new("volume", None, self.notify));
         let count = |bytes: u64| add(&meter, bytes);

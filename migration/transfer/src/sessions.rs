@@ -73,6 +73,14 @@ impl Sessions {
         self.supervisor.spawn("volume connection", OnExit::Log, async move { sessions.greet(connection).await });
     }
 
+    /// Serves a receiver that cannot reconnect: the session ends with the connection, and releases the volume.
+    pub fn accept_once(self: Arc<Self>, connection: Box<dyn Connection>) {
+        self.supervisor.clone().spawn("volume connection", OnExit::Log, async move {
+            self.clone().greet(connection).await;
+            self.lock().clear();
+        });
+    }
+
     async fn greet(self: Arc<Self>, mut connection: Box<dyn Connection>) {
         let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING, frame::read(&mut *connection)).await else { return };
         // The receiver tries again until the next run of this program answers.
@@ -168,7 +176,7 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutd
                 Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),
             },
             // The receiver has noticed first that the old one is lost.
-            newer = connections.recv() => next = newer,
+            Some(newer) = connections.recv() => next = Some(newer),
             () = shutdown.cancelled() => return,
         }
     }

@@ -26,7 +26,7 @@ use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::agent::bed::Node;
-use crate::agent::custom::record;
+use crate::agent::custom::{record, soon};
 
 /// Key of the field in which a header says that the server is Basalt. It is the last one.
 const OURS: [u8; 2] = [0xc2, 0x3e];
@@ -226,4 +226,31 @@ async fn disks_are_transferred_byte_by_byte() {
         let Attached::Device { disk: there, .. } = far.attached(to).await else { panic!("it is a disk") };
         assert!(std::fs::read(there).unwrap() == content, "{ours}");
     }
+}
+
+#[tokio::test]
+async fn an_aborted_copy_releases_its_source() {
+    let (near, far) = (Node::begin().await, Node::begin().await);
+    let volume = testing::volume("default", "data");
+    let id = near.made(volume.clone(), Vec::new()).await;
+    // Larger than the session's window, so that the source cannot finish without the target.
+    std::fs::write(near.files("default", id).join("large"), vec![1; 48 << 20]).unwrap();
+    let copied = Volume { origin: Origin::External, ..testing::volume("default", "copy") };
+    let to = copied.id;
+    let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: Vec::new() };
+    let is_locked = || near.sender().pools.lock(id).try_write().is_none();
+    soon(|| !is_locked()).await;
+    let started = async {
+        // The volume is locked for the offer, and then again by the session.
+        for locked in [true, false, true] {
+            while is_locked() != locked {
+                tokio::task::yield_now().await;
+            }
+        }
+    };
+    tokio::select! {
+        () = copy((&near, &far), true, (&volume, &[]), (to, Vec::new(), false), create) => panic!("not aborted"),
+        () = started => {}
+    }
+    soon(|| !is_locked()).await;
 }
