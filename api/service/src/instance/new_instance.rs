@@ -32,7 +32,8 @@ pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
     if open {
         Ok(wanted)
     } else {
-        Err(Error::Forbidden(format!("Project {:?} does not allow this target", project.name.as_str())))
+        let (name, key) = (project.name.as_str(), if matches!(wanted, Target::Group(_)) { "groups" } else { "target" });
+        Err(Error::Forbidden(format!("Project {name:?} does not allow this target: see restricted.cluster.{key}")))
     }
 }
 
