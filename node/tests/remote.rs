@@ -474,7 +474,8 @@ async fn one_url_with_and_without_a_hash() {
 async fn another_server_pinned_by_its_certificate() {
     let server = Server::start().await;
     let host = Host::new(&server);
-    let (meta, root) = split("one");
+    let (meta, root) = split(&(0..70_000u32).map(|n| sha(&[&n.to_le_bytes()])).collect::<String>());
+    assert!(root.len() > 2 << 20, "the form must exceed axum's default body limit");
     let fingerprint = sha(&[&meta, &root]);
     let envelope = |metadata: String| body(format!(r#"{{"type":"sync","status_code":200,"metadata":{metadata}}}"#));
     server.put("/1.0/images/aliases/tiny%2F1", envelope(format!(r#"{{"name":"tiny/1","target":"{fingerprint}"}}"#)));

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use basalt_types::backup::Post;
+use basalt_types::multipart;
 use basalt_types::operation::Operation;
 use futures_util::StreamExt;
 use http::Method;
@@ -13,7 +14,6 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::files::Source;
 use crate::images::{chunks, safe_name, save};
-use crate::multipart;
 use crate::path::Path;
 use crate::transport::StreamedResponse;
 use crate::upload::{Progress, TRANSFER, name_header};

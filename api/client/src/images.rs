@@ -6,6 +6,7 @@ use std::path::{Path as FilePath, PathBuf};
 
 use basalt_types::Map;
 use basalt_types::image::{Alias, Image, Post};
+use basalt_types::multipart;
 use basalt_types::operation::Operation;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -18,7 +19,6 @@ use tokio::task::JoinHandle;
 
 use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
-use crate::multipart;
 use crate::path::{Path, escape};
 use crate::transport::{Connection, DEFAULT_DEADLINE, Payload, StreamedResponse};
 use crate::upload::{self, Builder, DEPTH, Progress, TRANSFER, header};
@@ -145,9 +145,8 @@ impl Client {
         let (kind, disposition) = (text(CONTENT_TYPE), text(CONTENT_DISPOSITION));
         let (chunks, connection) = chunks(response, length, doing.clone(), progress);
         let files = if kind.starts_with("multipart/") {
-            let boundary = multipart::parameter(&kind, "boundary")
-                .ok_or_else(|| Error::protocol(doing.clone(), "multipart response without a boundary"))?;
-            save_parts(multipart::Reader::new(chunks, &boundary, &doing), place, fingerprint).await?
+            let reader = multipart::Reader::new(chunks, &kind, |why| Error::protocol(doing.clone(), why))?;
+            save_parts(reader, place, fingerprint).await?
         } else {
             let name = multipart::parameter(&disposition, "filename").unwrap_or_else(|| fingerprint.to_owned());
             vec![save(chunks, place(&safe_name(&name, fingerprint), None)).await?]
@@ -229,7 +228,7 @@ pub(crate) fn chunks(
 }
 
 async fn save_parts<S>(
-    mut reader: multipart::Reader<S>,
+    mut reader: multipart::Reader<S, impl Fn(&str) -> Error>,
     place: impl Fn(&str, Option<usize>) -> PathBuf,
     otherwise: &str,
 ) -> Result<Vec<PathBuf>>
@@ -275,7 +274,8 @@ struct Partial {
 impl Partial {
     async fn create(path: PathBuf) -> Result<Self> {
         if path.symlink_metadata().is_ok() {
-            return Err(writing(&path, ErrorKind::AlreadyExists.into()));
+            let why = "the file already exists: remove it, or choose another name";
+            return Err(writing(&path, std::io::Error::new(ErrorKind::AlreadyExists, why)));
         }
         let at = path.with_file_name(format!(".{}.partial", file_name(&path)));
         // A killed program leaves its file behind.

@@ -34,7 +34,6 @@ mod images;
 mod instances;
 mod migration;
 mod moves;
-mod multipart;
 mod objects;
 mod observe;
 mod operation;

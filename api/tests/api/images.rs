@@ -85,6 +85,9 @@ async fn split_images_and_what_is_none() {
 
     let swapped = form.replace("metadata", "x").replace("rootfs", "metadata");
     send(&swapped).await.error(400);
+    for start in ["", "--B\r\n"] {
+        assert!(send(&format!("{start}{}", "x".repeat(1 << 20))).await.error(400).contains("too long"));
+    }
     assert!(client.fails(upload(client, b"bad image", &[]).await).await.contains("metadata.yaml"));
     upload(client, b"", &[]).await.error(400);
     let wrong = "0".repeat(64);
@@ -108,6 +111,12 @@ async fn split_images_and_what_is_none() {
     }
     client.post("/1.0/images", json!({})).await.error(400);
     assert_eq!(client.get("/1.0/images").await.ok().as_array().unwrap().len(), 1);
+
+    // Larger than axum's default body limit.
+    let large = form.replace("ROOT", &"R".repeat(3 << 20));
+    let request = client.request(Method::POST, "/1.0/images").header("content-type", "multipart/form-data; boundary=B");
+    client.done(client.send(request.body(Body::from(large)).unwrap()).await).await;
+    assert_eq!(client.get("/1.0/images").await.ok().as_array().unwrap().len(), 2);
 }
 
 fn from_remote(name: &str, alias: &str) -> serde_json::Value {

@@ -24,6 +24,7 @@ pub mod image_metadata;
 pub mod instance;
 pub mod metadata;
 pub mod migration;
+pub mod multipart;
 pub mod network;
 pub mod operation;
 pub mod peer;

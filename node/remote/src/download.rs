@@ -1,10 +1,10 @@
 //! Downloads the files of an image into the store: counts and hashes the bytes, and aborts as soon as they exceed the
 //! limit.
 
-use axum::extract::{FromRequest, Multipart};
 use basalt_model::Fingerprint;
 use basalt_port::remote::{Notify, Offer, OfferedFile};
 use basalt_storage::image::{ImageInfo, Import};
+use basalt_types::multipart;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use sha2::{Digest, Sha256};
@@ -91,22 +91,21 @@ impl<'a> Download<'a> {
     async fn parts(&mut self, answer: Answer) -> Result<(), Error> {
         let (url, total) = (answer.url.clone(), answer.length());
         self.fits(&url, total.unwrap_or(0))?;
-        let mut form = Multipart::from_request(answer.into_request(), &())
-            .await
-            .map_err(|e| Error::broken(&url, e.body_text()))?;
-        let bad = |e: axum::extract::multipart::MultipartError| {
-            Error::broken(&url, format!("ended early: {}", e.body_text()))
-        };
+        let content_type = answer.text(&CONTENT_TYPE).unwrap_or_default().to_owned();
+        let chunks = futures_util::stream::try_unfold(answer, |mut answer| async move {
+            Ok(answer.chunk().await?.map(|bytes| (bytes, answer)))
+        });
+        let mut form = multipart::Reader::new(Box::pin(chunks), &content_type, |why| Error::broken(&url, why))?;
         let mut meter = Meter::new("rootfs", total, self.notify);
         let mut seen = 0;
-        while let Some(mut field) = form.next_field().await.map_err(bad)? {
-            match (field.name().unwrap_or_default(), seen) {
+        while let Some(part) = form.part().await? {
+            match (part.name.as_str(), seen) {
                 ("metadata", 0) => {}
                 ("rootfs" | "rootfs.img", 1) => self.import.start_rootfs().await.map_err(Error::Store)?,
                 (other, _) => return Err(Error::broken(&url, format!("sent an unexpected part {other:?}"))),
             }
             seen += 1;
-            while let Some(bytes) = field.chunk().await.map_err(bad)? {
+            while let Some(bytes) = form.chunk().await? {
                 self.fits(&url, bytes.len() as u64)?;
                 self.import.write(&bytes).await.map_err(Error::Store)?;
                 meter.add(bytes.len());

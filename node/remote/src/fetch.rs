@@ -319,21 +319,4 @@ impl Answer {
         let url = self.url.clone();
         serde_json::from_slice(&self.whole(limit).await?).map_err(|e| Error::broken(&url, format!("bad JSON: {e}")))
     }
-
-    /// Converts the answer for a reader of multipart forms; each chunk still has its deadline.
-    pub(super) fn into_request(self) -> Request<Body> {
-        let kind = self.headers.get(CONTENT_TYPE).cloned();
-        let chunks = futures_util::stream::unfold(self, |mut answer| async move {
-            match answer.chunk().await {
-                Ok(None) => None,
-                Ok(Some(bytes)) => Some((Ok(bytes), answer)),
-                Err(error) => Some((Err(std::io::Error::other(basalt_runtime::chain(&error))), answer)),
-            }
-        });
-        let mut request = Request::new(Body::from_stream(chunks));
-        if let Some(kind) = kind {
-            request.headers_mut().insert(CONTENT_TYPE, kind);
-        }
-        request
-    }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::{Body, BodyDataStream};
-use axum::extract::{DefaultBodyLimit, FromRequest, Multipart, Query, Request};
+use axum::extract::{Query, Request};
 use basalt_model::{AliasName, Fingerprint, NodeId, ProfileName, ProjectName};
 use basalt_port::image::ImageUpload;
 use basalt_port::secret::hex;
@@ -13,6 +13,7 @@ use basalt_service::image::{self, source};
 use basalt_service::pull::ImageOptions;
 use basalt_service::spec;
 use basalt_types::image::Post;
+use basalt_types::multipart;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
@@ -44,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn post(call: HttpCall) -> Reply {
     let header = |name| dialect::header(&call.headers, name);
     let bearer = secret::bearer(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
-    let mut request = call.request.take()?;
+    let request = call.request.take()?;
     let trusted = matches!(bearer, Bearer::Trusted);
     let fingerprint = fingerprint(request.headers())?;
     let (project, requests) = match &bearer {
@@ -63,9 +64,7 @@ async fn post(call: HttpCall) -> Reply {
     let mut upload = call.tasks.images.begin().await?;
     let mut hash = fingerprint.is_some().then(Sha256::new);
     if content_type.starts_with("multipart/form-data") {
-        DefaultBodyLimit::disable().apply(&mut request);
-        let form = Multipart::from_request(request, &()).await.map_err(|e| Error::invalid("body", e.body_text()))?;
-        split(form, upload.as_mut(), &mut hash).await?;
+        split(request, upload.as_mut(), &mut hash).await?;
     } else {
         let mut body = request.into_body().into_data_stream();
         let first = body.next().await.transpose().map_err(|_| Error::invalid("body", "ended early"))?;
@@ -176,11 +175,13 @@ async fn unified(
 }
 
 /// Reads the parts `metadata`, then `rootfs` or `rootfs.img`: the fingerprint covers them in this order.
-async fn split(mut form: Multipart, upload: &mut dyn ImageUpload, hash: &mut Option<Sha256>) -> Result<(), Error> {
-    let bad = |e: axum::extract::multipart::MultipartError| Error::invalid("body", e.body_text());
+async fn split(request: Request, upload: &mut dyn ImageUpload, hash: &mut Option<Sha256>) -> Result<(), Error> {
+    let (head, body) = request.into_parts();
+    let content_type = head.headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let chunks = body.into_data_stream().map(|chunk| chunk.map_err(|_| Error::invalid("body", "ended early")));
+    let mut form = multipart::Reader::new(chunks, content_type, |why| Error::invalid("body", why))?;
     let mut parts = BTreeSet::new();
-    while let Some(mut field) = form.next_field().await.map_err(bad)? {
-        let name = field.name().unwrap_or_default().to_owned();
+    while let Some(multipart::Part { name, .. }) = form.part().await? {
         let rootfs = match name.as_str() {
             "metadata" if parts.is_empty() => false,
             "rootfs" | "rootfs.img" if parts.contains("metadata") => true,
@@ -189,7 +190,7 @@ async fn split(mut form: Multipart, upload: &mut dyn ImageUpload, hash: &mut Opt
         if !parts.insert(if rootfs { "rootfs" } else { "metadata" }) {
             return Err(Error::invalid("body", format!("duplicate part {name:?}")));
         }
-        while let Some(chunk) = field.chunk().await.map_err(bad)? {
+        while let Some(chunk) = form.chunk().await? {
             if let Some(hash) = hash {
                 hash.update(&chunk);
             }

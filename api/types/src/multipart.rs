@@ -1,41 +1,51 @@
-//! Reads a stream of `multipart/form-data`, the format of a downloaded split image.
+//! Reads a stream of `multipart/form-data`, the format of a split image in an upload or download.
 //!
+//! Memory use is bounded, whatever the peer sends. axum's parser buffers a preamble or part header of any length.
 //! The boundary may be split between two chunks, so the reader always holds back as many bytes as it is long.
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
+use memchr::memmem::find;
 
-use crate::error::{Error, Result};
-
-/// Part headers longer than this are refused.
+/// A longer preamble or part header is refused.
 const HEAD_LIMIT: usize = 8 << 10;
 
 /// The head of one part.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Part {
-    pub(crate) name: String,
-    pub(crate) filename: Option<String>,
+pub struct Part {
+    pub name: String,
+    pub filename: Option<String>,
 }
 
 /// A reader of parts over a stream of chunks.
-pub(crate) struct Reader<S> {
+#[derive(Debug)]
+pub struct Reader<S, F> {
     chunks: S,
     /// `\r\n--boundary`
     mark: Vec<u8>,
     held: BytesMut,
-    doing: String,
+    broken: F,
 }
 
-impl<S: Stream<Item = Result<Bytes>> + Unpin> Reader<S> {
-    pub(crate) fn new(chunks: S, boundary: &str, doing: &str) -> Self {
+impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, F> {
+    /// `broken` makes the error for a malformed body.
+    pub fn new(chunks: S, content_type: &str, broken: F) -> Result<Self, E> {
+        let boundary =
+            parameter(content_type, "boundary").ok_or_else(|| broken("multipart body without a boundary"))?;
         // The first boundary has no line break before it; with one, it looks like all others.
         let held = BytesMut::from(&b"\r\n"[..]);
-        Self { chunks, mark: format!("\r\n--{boundary}").into_bytes(), held, doing: doing.to_owned() }
+        Ok(Self { chunks, mark: format!("\r\n--{boundary}").into_bytes(), held, broken })
     }
 
-    /// The next part, `None` after the last. Skips the unread rest of the current part.
-    pub(crate) async fn part(&mut self) -> Result<Option<Part>> {
-        while self.chunk().await?.is_some() {}
+    /// The next part, `None` after the last. The current part must have been read to its end.
+    pub async fn part(&mut self) -> Result<Option<Part>, E> {
+        let mut skipped = 0;
+        while let Some(preamble) = self.chunk().await? {
+            skipped += preamble.len();
+            if skipped > HEAD_LIMIT {
+                return Err((self.broken)("multipart preamble too long"));
+            }
+        }
         self.held.advance(self.mark.len());
         self.fill(2).await?;
         if self.held.starts_with(b"--") {
@@ -46,17 +56,17 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Reader<S> {
                 let head = self.held.split_to(end + 4);
                 return parse(&String::from_utf8_lossy(&head))
                     .map(Some)
-                    .ok_or_else(|| self.broken("part without name"));
+                    .ok_or_else(|| (self.broken)("part without name"));
             }
             if self.held.len() > HEAD_LIMIT {
-                return Err(self.broken("part header too long"));
+                return Err((self.broken)("part header too long"));
             }
             self.more().await?;
         }
     }
 
     /// The next bytes of the current part, `None` at its end.
-    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>> {
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, E> {
         loop {
             if let Some(at) = find(&self.held, &self.mark) {
                 return Ok((at > 0).then(|| self.held.split_to(at).freeze()));
@@ -69,38 +79,22 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Reader<S> {
         }
     }
 
-    async fn fill(&mut self, length: usize) -> Result<()> {
+    async fn fill(&mut self, length: usize) -> Result<(), E> {
         while self.held.len() < length {
             self.more().await?;
         }
         Ok(())
     }
 
-    async fn more(&mut self) -> Result<()> {
+    async fn more(&mut self) -> Result<(), E> {
         match self.chunks.next().await {
             Some(chunk) => {
                 self.held.extend_from_slice(&chunk?);
                 Ok(())
             }
-            None => Err(self.broken("multipart body ended early")),
+            None => Err((self.broken)("multipart body ended early")),
         }
     }
-
-    fn broken(&self, detail: &str) -> Error {
-        Error::protocol(self.doing.clone(), detail)
-    }
-}
-
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    let first = *needle.first()?;
-    let mut from = 0;
-    while let Some(at) = haystack[from..].iter().position(|b| *b == first).map(|at| at + from) {
-        if haystack[at..].starts_with(needle) {
-            return Some(at);
-        }
-        from = at + 1;
-    }
-    None
 }
 
 fn parse(head: &str) -> Option<Part> {
@@ -109,7 +103,7 @@ fn parse(head: &str) -> Option<Part> {
 }
 
 /// The value of `key=value` or `key="value"` in a header.
-pub(crate) fn parameter(line: &str, key: &str) -> Option<String> {
+pub fn parameter(line: &str, key: &str) -> Option<String> {
     line.split(';').skip(1).find_map(|pair| {
         let (name, value) = pair.trim().split_once('=')?;
         name.eq_ignore_ascii_case(key).then(|| value.trim_matches('"').to_owned())
@@ -126,8 +120,8 @@ mod tests {
             b"--xx\r\nContent-Disposition: form-data; name=\"metadata\"; filename=\"m.tar\"\r\n\r\nAB\r\n-C\r\n\
             --xx\r\nContent-Disposition: form-data; name=rootfs\r\n\r\n\r\n--xx--\r\n";
         for size in 1..body.len() {
-            let chunks: Vec<Result<Bytes>> = body.chunks(size).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
-            let mut reader = Reader::new(futures_util::stream::iter(chunks), "xx", "test");
+            let chunks: Vec<_> = body.chunks(size).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
+            let mut reader = Reader::new(futures_util::stream::iter(chunks), "x; boundary=xx", str::to_owned).unwrap();
             let part = reader.part().await.unwrap().unwrap();
             assert_eq!((part.name.as_str(), part.filename.as_deref()), ("metadata", Some("m.tar")));
             let mut content = Vec::new();
@@ -143,9 +137,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_that_ends_early_is_an_error() {
-        let chunks: Vec<Result<Bytes>> =
-            vec![Ok(Bytes::from_static(b"--xx\r\nContent-Disposition: x; name=a\r\n\r\nAB"))];
-        let mut reader = Reader::new(futures_util::stream::iter(chunks), "xx", "test");
+        let chunks: Vec<_> = vec![Ok(Bytes::from_static(b"--xx\r\nContent-Disposition: x; name=a\r\n\r\nAB"))];
+        let mut reader = Reader::new(futures_util::stream::iter(chunks), "x; boundary=xx", str::to_owned).unwrap();
         reader.part().await.unwrap();
         let mut result = reader.chunk().await;
         while matches!(result, Ok(Some(_))) {
