@@ -313,6 +313,13 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         if self.skip_nil() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
+        match self.token()? {
+            Token::Nil | Token::Array(0) => visitor.visit_unit(),
+            other => Err(other.instead_of(name)),
+        }
+    }
+
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
         visitor.visit_newtype_struct(self)
     }
@@ -338,7 +345,6 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         deserialize_tuple(usize) => deserialize_seq;
         deserialize_tuple_struct(&'static str, usize) => deserialize_seq;
         deserialize_struct(&'static str, &'static [&'static str]) => deserialize_map;
-        deserialize_unit_struct(&'static str) => deserialize_ignored_any;
     }
 
     serde::forward_to_deserialize_any! { bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char bytes byte_buf unit }

@@ -86,7 +86,8 @@ fn unknown_fields_are_skipped() {
 }
 
 #[test]
-fn deep_nesting_and_false_lengths_are_refused() {
+fn wrong_types_deep_nesting_and_false_lengths_are_refused() {
+    assert!(decode::<Unit>(&encode(&102)).unwrap_err().to_string().contains("invalid type"));
     assert!(decode::<Value>(&[0x91; 100_000]).unwrap_err().to_string().contains("nested too deeply"));
     assert!(decode::<Vec<u64>>(&[0xdd, 0xff, 0xff, 0xff, 0xff]).unwrap_err().to_string().contains("truncated"));
     assert!(decode::<(u8, u8)>(&encode(&[1, 2, 3])).unwrap_err().to_string().contains("too many"));
