@@ -320,7 +320,8 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
 /// The controllers for disks and for the screen. Systems that need a BIOS may not look behind ports.
 fn controllers(out: &mut Arguments, vm: &Vm, devices: &Devices) {
     let mut scsi = json!({ "driver": "virtio-scsi-pci", "id": "scsi", "bus": "port1" });
-    let mut graphics = json!({ "driver": "virtio-vga", "id": "graphics", "bus": "port3" });
+    let card = if devices.standard_vga { "VGA" } else { "virtio-vga" };
+    let mut graphics = json!({ "driver": card, "id": "graphics", "bus": "port3" });
     if vm.firmware == FirmwareKind::Bios {
         for (device, slot) in [(&mut scsi, "1d"), (&mut graphics, "1e")] {
             device["bus"] = "pcie.0".into();

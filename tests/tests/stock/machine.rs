@@ -29,6 +29,7 @@ fn all_clients_use_one_vm() {
     let (mut rows, mut bed) = start(Client::Basalt);
     // Outside the rows, so that the clean-up after a failed one does not delete it.
     ready(&bed);
+    reset_graphics(&bed);
     sessions(&mut rows, &bed);
     hardware(&mut rows, &bed);
     with_stock_clients(&mut bed, sessions).into_iter().chain([rows]).for_each(Rows::done);
@@ -264,6 +265,13 @@ fn screenshot(bed: &Bed) {
     bed.run(&["console", "v1", "--screenshot", "screen.png"]);
     let picture = std::fs::read(bed.home().join("screen.png")).unwrap();
     assert!(picture.starts_with(b"\x89PNG"), "{} bytes", picture.len());
+}
+
+/// Linux resets a virtio device whenever it probes it, as at each boot. With virtio-vga, that can deadlock an emulated VM.
+fn reset_graphics(bed: &Bed) {
+    let script = "cd /sys/bus/pci; card=$(grep -l 0x030000 devices/*/class | cut -d/ -f2); for n in $(seq 300); do
+        echo $card >devices/$card/driver/unbind; echo $card >drivers_probe || exit; done; echo $n";
+    assert_eq!(guest(bed, script), "300");
 }
 
 fn pause(bed: &Bed) {

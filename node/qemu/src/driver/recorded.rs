@@ -59,7 +59,9 @@ impl QemuDriver {
         });
         let (tpm, watchdog, merges_memory) = (vm.tpm.clone(), vm.watchdog, vm.merges_memory);
         let queues = Some(vm.processors);
-        let devices = Devices { tpm, watchdog, iommu: vm.iommu, headroom, merges_memory, queues, ..devices };
+        let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.revision >= 2;
+        let devices =
+            Devices { tpm, watchdog, iommu: vm.iommu, headroom, merges_memory, queues, standard_vga, ..devices };
         let chosen = hardware::firmware(vm, before.firmware.as_deref())?;
         let firmware = firmware::record(vm.firmware, chosen, before.firmware.clone());
         let recorded = Recorded { processor, processor_slots, firmware, ..before };

@@ -22,7 +22,8 @@ const FREE_PORTS: usize = 4;
 const LAST_PLACE: usize = 127;
 /// Revision of what VMs get if nobody asks for something else. They keep that of their first start. From 1 on, images
 /// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
-const REVISION: u32 = 1;
+/// From 2 on, emulated VMs have [`Devices::standard_vga`].
+const REVISION: u32 = 2;
 
 /// Where a VM has its devices. They keep their places from one start to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +70,10 @@ pub(crate) struct Devices {
     /// How many queues its disks have: one for each processor of its start. `None` if an earlier release has started it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) queues: Option<u32>,
+    /// Whether it has a standard VGA card instead of virtio-vga, which can deadlock QEMU 10.0 without KVM: the vCPU that resets
+    /// the card waits for the main loop, while a display refresh in the main loop waits for that vCPU.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) standard_vga: bool,
 }
 
 /// Those of a new VM.
@@ -129,6 +134,7 @@ impl Devices {
             headroom: None,
             merges_memory: false,
             queues: None,
+            standard_vga: false,
         };
         let (old, mut new): (Vec<_>, Vec<_>) =
             all.into_iter().map(|device| (before.place_of(&device), device)).partition(|(place, _)| place.is_some());
