@@ -7,7 +7,7 @@ use anyhow::Result;
 use basalt_tests::api::Api;
 use basalt_tests::load::Load;
 use basalt_tests::testbed::{self, Node, Options, Testbed};
-use basalt_tests::{census, facility, image, require, wait};
+use basalt_tests::{census, facility, image, migration, require, wait};
 use serde_json::{Value, json};
 
 use super::{Release, SOON, text};
@@ -145,4 +145,27 @@ pub(super) fn upgrade(release: &Release) {
     println!("{good} writes acknowledged, {bad} refused or unknown, none lost");
     assert_eq!(guests(&bed).unwrap(), before);
     census::agree(&bed, SOON).unwrap();
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_vm_migrates_between_releases() {
+    require!(facility::machines());
+    let Some(released) = super::from_05a1929::RELEASE.programs() else { return };
+    let bed = Testbed::cluster(&Options { programs: Some(released), ..Options::real(3) }).unwrap();
+    let (old, new) = (&bed.nodes[0], &bed.nodes[1]);
+    exchange(&bed, new, &testbed::programs(), &Guests::new());
+    migration::launch_vm(&bed, "v1", old, &migration::SMALL).unwrap();
+    let boot_id = || {
+        migration::wait_for_agent(new, "v1").unwrap();
+        basalt(new, "exec v1 -- cat /proc/sys/kernel/random/boot_id")
+    };
+    let migrate = |target: &Node| {
+        let (before, result) = (boot_id(), migration::relocate(&new.api(), "v1", &target.name, None));
+        assert_eq!(boot_id(), before);
+        result
+    };
+    migrate(new).unwrap();
+    basalt(new, "restart --force v1");
+    migrate(old).unwrap();
 }
