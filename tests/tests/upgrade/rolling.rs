@@ -154,7 +154,7 @@ fn a_vm_migrates_between_releases() {
     let Some(released) = super::from_05a1929::RELEASE.programs() else { return };
     let bed = Testbed::cluster(&Options { programs: Some(released), ..Options::real(3) }).unwrap();
     let (old, new) = (&bed.nodes[0], &bed.nodes[1]);
-    exchange(&bed, new, &testbed::programs(), &Guests::new());
+    exchange(&bed, new, testbed::programs(), &Guests::new());
     migration::launch_vm(&bed, "v1", old, &migration::SMALL).unwrap();
     let boot_id = || {
         migration::wait_for_agent(new, "v1").unwrap();
