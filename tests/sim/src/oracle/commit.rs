@@ -145,7 +145,8 @@ fn check_move(
 ) -> Result<(), String> {
     let Some(moving) = before.instances.get(&id).and_then(|i| i.placement.moving()) else { return Ok(()) };
     let Some((owner, epoch)) = after.instances.get(&id).and_then(|i| i.placement.owner()) else { return Ok(()) };
-    if epoch != target_epoch {
+    // A target that was lost after it proposed the commit has no volume left to compare.
+    if epoch != target_epoch || world.nodes[&owner].state == AgentState::Gone {
         return Ok(());
     }
     let volume = |node: NodeId| world.nodes[&node].host.volumes.get(&id);
