@@ -136,6 +136,8 @@ impl LxcDriver {
         // A change that a crash interrupted must be repeated.
         let is_changing = is_running && is_changing(&self.directory(stamp.id));
         let has_ended = wait && !is_running;
+        // A start is recorded with its monitor, unless it was a reboot that failed or the guest ended at once.
+        let has_failed = has_ended && same_boot && seen.last.as_ref().is_some_and(|last| last.monitor.is_none());
         Ok(GuestStatus {
             id: stamp.id,
             epoch: stamp.epoch,
@@ -145,7 +147,7 @@ impl LxcDriver {
             pid: seen.init.map(|init| init.pid),
             started_at: seen.last.as_ref().map(|last| last.at),
             same_boot,
-            failure: if has_ended { self.failed_reboot(stamp.id, seen.last.as_ref()) } else { None },
+            failure: if has_failed { self.logged_failure(stamp.id) } else { None },
         })
     }
 

@@ -99,7 +99,10 @@ impl LxcDriver {
         let mut settled = Run { last: run.last, starting: None };
         if let Some(monitor) = engine {
             let known = settled.last.as_ref().is_some_and(|last| last.monitor == Some(monitor));
-            if !known {
+            // The monitor of a failed start, and even its init, outlive `lxc-start` for a moment.
+            let has_failed = self.logged_failure(id).is_some()
+                && monitor.ended_within(WITHOUT_INIT).await.map_err(step(id, "wait for the monitor"))?;
+            if !known && !has_failed {
                 let start = run.starting.map(|starting| starting.start);
                 let start = start.or(settled.last.as_ref().map(|last| last.start)).unwrap_or(0);
                 tracing::info!(instance = %id, start, pid = monitor.pid, "adopted a guest after a reboot or crash");

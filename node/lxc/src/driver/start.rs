@@ -235,10 +235,8 @@ impl LxcDriver {
         self.directory(stamp.id).write_run(before).map_err(step(stamp.id, "write the record"))
     }
 
-    /// Why a guest that has rebooted from inside did not start again.
-    pub(super) fn failed_reboot(&self, id: InstanceId, last: Option<&Started>) -> Option<String> {
-        // Other starts are recorded with their monitors, unless the guest ended at once.
-        last.filter(|last| last.monitor.is_none() && last.boot == self.boot)?;
+    /// Why the latest start failed, according to LXC's log.
+    pub(super) fn logged_failure(&self, id: InstanceId) -> Option<String> {
         cause(&log_head(&self.directory(id)), &Terms::default())
     }
 
