@@ -195,8 +195,13 @@ impl Node {
     }
 
     /// Kills the agent without notice; the host and the cluster keep running.
-    pub(crate) fn kill_agent(&mut self) {
+    pub(crate) async fn kill_agent(&mut self) {
         self.shutdown.cancel();
+        // Unlike a killed process, it finishes its blocking work, which must not race with the test or the next agent.
+        let threads = || std::fs::read_dir("/proc/self/task").unwrap().flatten().map(|task| task.path().join("stat"));
+        let busy = || threads().flat_map(std::fs::read_to_string).filter(|stat| !stat.contains(") S ")).count();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        super::custom::soon(|| busy() == 1).await;
         self.shutdown = Shutdown::new();
     }
 
@@ -283,9 +288,6 @@ impl Node {
 impl Node {
     /// Opens the pool `default` like the agent, which must be down.
     pub(crate) async fn store(&self) -> Store {
-        // Unlike a killed process, the agent here finishes its blocking work. Opening the pool would remove the same files.
-        let temporary = self.dir.path().join("storage-pools/default/tmp");
-        super::custom::soon(|| std::fs::read_dir(&temporary).into_iter().flatten().next().is_none()).await;
         let (runner, member) = (Arc::new(HostRunner), MemberName::new("node1").unwrap());
         let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()

@@ -152,7 +152,7 @@ async fn what_was_deleted_meanwhile_goes_and_what_nobody_knows_stays() {
     let mut node = Node::begin().await;
     let id = node.made(testing::volume("default", "data"), Vec::new()).await;
     let forgotten = node.made(testing::volume("default", "old"), Vec::new()).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.manage(VolumeCommand::Delete { id });
     // As after this member was removed by force, and has come back.
     node.manage(VolumeCommand::Delete { id: forgotten });
@@ -171,13 +171,13 @@ async fn a_volume_can_be_deleted_while_its_pool_is_lost() {
     let mut node = Node::begin().await;
     let id = node.made(testing::volume("other", "data"), Vec::new()).await;
     let (pool, aside) = (node.dir.path().join("storage-pools/other"), node.dir.path().join("aside"));
-    node.kill_agent();
+    node.kill_agent().await;
     std::fs::rename(&pool, &aside).unwrap();
     node.start_agent();
     node.manage(VolumeCommand::Delete { id });
     node.removed(id).await;
     // Its disk was only unmounted.
-    node.kill_agent();
+    node.kill_agent().await;
     std::fs::rename(&aside, &pool).unwrap();
     assert!(node.holds(id));
     node.start_agent();
@@ -192,7 +192,7 @@ async fn a_volume_with_a_damaged_stamp_stays() {
     std::fs::write(node.files("default", id).with_file_name("volume.json"), "").unwrap();
     // The second time, the agent has looked at all that there was the first time.
     for name in ["old1", "old2"] {
-        node.kill_agent();
+        node.kill_agent().await;
         let old = node.create(name);
         node.run(old, Intent::Deleted);
         node.propose(InstanceCommand::Forget { id: old, epoch: Epoch(1) });
@@ -294,7 +294,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
     node.change(guest, &[("data", &optional[..])]).await;
     node.run(guest, Intent::Running);
     assert_eq!(node.settled(guest).await, (Phase::Running, None));
-    node.kill_agent();
+    node.kill_agent().await;
     let pool = node.dir.path().join("storage-pools/other");
     std::fs::rename(&pool, node.dir.path().join("aside")).unwrap();
     std::fs::write(&pool, "no directory").unwrap();
@@ -352,7 +352,7 @@ async fn a_vm_that_was_left_paused_resumes() {
     let snapshot = taken.id;
     node.manage(VolumeCommand::AddSnapshot(Box::new(taken)));
     soon(|| is(&node, State::Frozen)).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.vms.set_delay(Op::Resume, Duration::ZERO);
     // So nobody copies the disk again.
     node.manage(VolumeCommand::DeleteSnapshot { volume: id, id: snapshot });

@@ -129,7 +129,7 @@ async fn the_agent_reports_when_its_guests_follow_a_changed_profile() {
     }
     node.host.set_delay(Op::Prepare, Duration::from_millis(200));
     // Changed while no agent was there to notice.
-    node.kill_agent();
+    node.kill_agent().await;
     node.set_profile("limits.cpu", "1");
     let agent = node.start_agent();
     node.followed(&agent).await;

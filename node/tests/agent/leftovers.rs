@@ -27,7 +27,7 @@ async fn their_disks_are_removed_when_it_is_back() {
     let mut node = Node::begin().await;
     let id = node.create("c1");
     node.settled(id).await;
-    node.kill_agent();
+    node.kill_agent().await;
     // This member never opens it.
     let photos = node.dir.path().join("photos");
     std::fs::create_dir(&photos).unwrap();
@@ -64,7 +64,7 @@ async fn a_disk_is_remembered_while_its_pool_cannot_be_read() {
     };
     tokio::time::timeout(Duration::from_secs(20), looked).await.expect("the agent looks for the disk");
     assert!(node.cluster.view().leftovers.contains_key(&id));
-    node.kill_agent();
+    node.kill_agent().await;
     std::fs::rename(&away, &pool).unwrap();
     node.fence(false);
     node.start_agent();

@@ -52,7 +52,7 @@ async fn a_vm_goes_on_with_its_memory_once() {
     let id = vm(&node).await;
     node.ask_for(id, Intent::Stopped, Memory::Save);
     assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
-    node.kill_agent();
+    node.kill_agent().await;
     node.start_agent();
     node.run(id, Intent::Running);
     assert!(node.goes_on(id).await);
@@ -109,7 +109,7 @@ async fn a_snapshot_without_memory_says_that_file_systems_are_whole() {
 async fn vms_go_on_after_their_host_has_booted() {
     let mut node = Node::begin().await;
     let id = vm(&node).await;
-    node.kill_agent();
+    node.kill_agent().await;
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
     let drivers = Drivers::new([driver]);
     stop_guests(&drivers, &node.cluster.view()).await;

@@ -54,7 +54,7 @@ async fn the_source_keeps_a_volume_until_the_commit() {
     node.send_to(id, OTHER);
     node.propose(InstanceCommand::AbortMove { id, target_epoch: Epoch(2), reason: "no space".into() });
     node.send_to(id, OTHER);
-    node.kill_agent();
+    node.kill_agent().await;
     node.start_agent();
     // The agent has looked at its pools once it has made this one.
     node.made(testing::volume("default", "other"), Vec::new()).await;

@@ -57,7 +57,7 @@ impl Node {
     async fn sent(&mut self) -> InstanceId {
         let id = self.vm_leaving(None).await;
         // The agent would abort a move that it did not execute itself.
-        self.kill_agent();
+        self.kill_agent().await;
         for stage in [LiveStage::Paused, LiveStage::Sent] {
             self.propose(InstanceCommand::AdvanceMove { id, target_epoch: THERE, stage });
         }
@@ -142,7 +142,7 @@ async fn a_vm_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
 async fn a_vm_whose_move_was_aborted_without_its_agent_is_let_go() {
     let mut node = Node::begin().await;
     let id = node.vm_leaving(None).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.propose(InstanceCommand::AbortMove { id, target_epoch: THERE, reason: "the connection was lost".into() });
     node.start_agent();
     soon(|| node.stays.load(Ordering::Relaxed) > 0).await;
@@ -239,7 +239,7 @@ async fn how_long_a_restart_takes_is_known_after_one_of_the_agent() {
         node.run(id, intent);
         node.settled(id).await;
     }
-    node.kill_agent();
+    node.kill_agent().await;
     let known = node.start_agent().measure(id, false).await.unwrap().downtime;
     assert!(known.restart_ms().is_some() && known.changes_ms.is_none(), "{known:?}");
     node.run(id, Intent::Deleted);

@@ -81,7 +81,7 @@ impl Pair {
         }
         assert_eq!(owner.settled(id).await, (Phase::Stopped, None));
         let store = owner.sender().pools.get(&testing::pool("default").name).unwrap();
-        owner.kill_agent();
+        owner.kill_agent().await;
         let exporter = Arc::new(Exporter { store, is_lost: AtomicBool::new(false) });
         let (notes, supervisor) =
             (Scratch::new(owner.dir.path().join("notes")), Supervisor::new(owner.shutdown.clone()));
@@ -205,7 +205,7 @@ async fn nobody_takes_over_with_the_copy_of_a_replaced_disk() {
         let mut pair = Pair::begin(Kind::Container).await;
         pair.exporter.is_lost.store(true, Ordering::SeqCst);
         // The node sees nothing but the result.
-        pair.keeper.kill_agent();
+        pair.keeper.kill_agent().await;
         pair.replace(way).await;
         pair.report();
         pair.keeper.start_agent();

@@ -21,7 +21,7 @@ async fn guests_outlive_the_agent_and_are_adopted() {
     let id = node.create("c1");
     node.run(id, Intent::Running);
     node.settled(id).await;
-    node.kill_agent();
+    node.kill_agent().await;
     assert_eq!(node.host.guests().unwrap()[0].state, State::Running);
     node.start_agent();
     node.run(id, Intent::Frozen);
@@ -42,7 +42,7 @@ async fn names_of_interfaces_are_recorded_for_running_guests() {
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.run(id, Intent::Running);
     node.settled(id).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.propose(InstanceCommand::SetVolatile { id, epoch: Epoch(1), set: [(KEY.to_owned(), None)].into() });
     node.start_agent();
     let name = node.until(|view| view.instances.get(&id)?.spec.config.get(KEY).cloned()).await;
@@ -55,7 +55,7 @@ async fn what_the_cluster_forgot_is_removed_from_the_host() {
     let id = node.create("c1");
     node.run(id, Intent::Running);
     node.settled(id).await;
-    node.kill_agent();
+    node.kill_agent().await;
     // Delete the record while the agent is down, as if its member had been removed by force.
     node.run(id, Intent::Deleted);
     node.propose(InstanceCommand::Forget { id, epoch: Epoch(1) });
@@ -85,7 +85,6 @@ async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
 /// A recovery did not find it, because this member was away.
 #[tokio::test]
 async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
-    // An agent that was just killed could still be creating the pool.
     let mut node = Node::without_agent(FEATURE_LEVEL);
     node.join();
     let newer = elsewhere(&node, "newer", Epoch(3)).await;
@@ -93,13 +92,8 @@ async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
     for name in ["old1", "old2"] {
         let old = elsewhere(&node, name, Epoch(1)).await;
         node.start_agent();
-        let gone = async {
-            while volume(node.dir.path(), old) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), gone).await.expect("it belongs elsewhere");
-        node.kill_agent();
+        super::custom::soon(|| !volume(node.dir.path(), old)).await;
+        node.kill_agent().await;
     }
     assert!(volume(node.dir.path(), newer));
 
@@ -125,7 +119,7 @@ async fn after_a_boot_guests_start_in_order_of_priority() {
         node.settled(id).await;
         ids.push(id);
     }
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     let reported = |id: &InstanceId| node.cluster.view().instances.get(id).unwrap().report.clone().unwrap().at;
     let before: Vec<Timestamp> = ids.iter().map(reported).collect();
@@ -159,12 +153,12 @@ async fn a_boot_also_starts_what_has_never_run_or_has_failed() {
     node.run(failed, Intent::Running);
     assert_eq!(node.settled(failed).await.0, Phase::Failed);
     // This is no boot.
-    node.kill_agent();
+    node.kill_agent().await;
     node.start_agent();
     let other = node.create("other");
     node.run(other, Intent::Running);
     assert_eq!(node.settled(other).await.0, Phase::Running);
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     node.start_agent();
     for (id, starts) in [(new, 1), (failed, 2)] {
@@ -189,7 +183,7 @@ async fn a_boot_starts_nothing_that_no_longer_wants_it() {
     for id in [first, second, third] {
         assert_eq!(node.settled(id).await.0, Phase::Stopped);
     }
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     node.start_agent();
     node.until(|view| (view.instances.get(&first)?.phase()? == Phase::Running).then_some(())).await;
@@ -220,7 +214,7 @@ async fn a_boot_starts_what_was_paused() {
         node.run(id, Intent::Frozen);
         assert_eq!(node.settled(id).await.0, Phase::Frozen);
     }
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     node.start_agent();
     for (id, phase) in [(paused, Phase::Running), (off, Phase::Stopped)] {
@@ -243,7 +237,7 @@ async fn a_boot_starts_what_was_paused_once_the_cluster_answers() {
         node.run(id, intent);
         assert_eq!(node.settled(id).await.0, phase);
     }
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     let starts = |command: &Command| {
         matches!(command, Command::Instance(InstanceCommand::SetRun { intent: Intent::Running, .. }))
@@ -268,7 +262,7 @@ async fn after_a_boot_a_start_is_tried_again_until_it_succeeds_or_is_given_up() 
         node.run(id, Intent::Running);
         node.settled(id).await;
     }
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     // More often than within the time of this test.
     for (id, times) in [(late, 3), (lost, 50)] {
@@ -305,7 +299,7 @@ async fn an_ephemeral_instance_outlives_a_failed_start_after_a_boot() {
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.run(id, Intent::Running);
     assert_eq!(node.settled(id).await.0, Phase::Running);
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     node.host.fail_next(id, Op::Start, "this member has no bridge br0").unwrap();
     node.start_agent();

@@ -43,7 +43,7 @@ async fn stops(node: &Node) -> Vec<InstanceId> {
 async fn nobody_takes_over_while_the_host_reboots() {
     let mut node = Node::begin().await;
     let [web, other] = [running(&node, "web", &[], false).await, running(&node, "other", &[], false).await];
-    node.kill_agent();
+    node.kill_agent().await;
     let guard = FailoverCommand::Guard { id: web, epoch: Epoch(1), on: true };
     node.cluster.apply(&Command::Failover(guard)).unwrap();
     let guarded = |id| node.cluster.view().instances.get(&id).unwrap().is_guarded();
@@ -56,7 +56,7 @@ async fn nobody_takes_over_while_the_host_reboots() {
 async fn what_the_agent_says_last_is_taken_back_too() {
     let mut node = Node::begin().await;
     let web = running(&node, "web", &[], false).await;
-    node.kill_agent();
+    node.kill_agent().await;
     let task = node.shutdown.guard(REPORT_TASK);
     let last_word = async {
         let guard = FailoverCommand::Guard { id: web, epoch: Epoch(1), on: true };
@@ -80,7 +80,7 @@ async fn guests_stop_in_order_and_run_again_after_the_boot() {
     let of = |node: &Node| ids.map(|id| node.cluster.view().instances.get(&id).cloned().unwrap());
     let before: [Instance; 3] = of(&node);
 
-    node.kill_agent();
+    node.kill_agent().await;
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(node.host.clone()));
     let drivers = Drivers::new([driver]);
     let view = node.cluster.view();

@@ -104,7 +104,7 @@ async fn a_schedule_can_name_each_start() {
     // After a boot, a start is tried again until it succeeds. Nothing has changed between the attempts.
     node.run(id, Intent::Running);
     assert_eq!(node.settled(id).await, (Phase::Running, None));
-    node.kill_agent();
+    node.kill_agent().await;
     node.host.reboot().unwrap();
     for _ in 0..3 {
         node.host.fail_next(id, Op::Start, "this member has no bridge br0").unwrap();
@@ -124,13 +124,13 @@ async fn a_restore_is_not_repeated_from_an_old_view() {
     node.settled(id).await;
     let snapshot = node.snapshot(id, "s0");
     node.stage(id, snapshot).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.restore(id, snapshot);
     let old = node.cluster.view();
     node.start_agent();
     assert_eq!(node.settled(id).await, (Phase::Stopped, None));
     std::fs::write(node.root(id).join("diary"), "later").unwrap();
-    node.kill_agent();
+    node.kill_agent().await;
     let before = node.cluster.reads();
     node.cluster.lag(Some(old));
     node.start_agent();
@@ -155,14 +155,14 @@ async fn a_restore_survives_the_agent() {
     node.stage(id, snapshot).await;
     node.run(id, Intent::Running);
     node.settled(id).await;
-    node.kill_agent();
+    node.kill_agent().await;
     node.restore(id, snapshot);
     std::fs::write(node.root(id).join("late"), "written by the old guest").unwrap();
     node.start_agent();
     assert_eq!(node.settled(id).await.0, Phase::Running);
     assert!(!node.root(id).join("late").exists());
     std::fs::write(node.root(id).join("new"), "written by the new guest").unwrap();
-    node.kill_agent();
+    node.kill_agent().await;
     node.start_agent();
     node.run(id, Intent::Frozen);
     assert_eq!(node.settled(id).await.0, Phase::Frozen);

@@ -149,7 +149,7 @@ async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
         name: InstanceName::new("c2").unwrap(),
         spec: Spec { devices: testing::root_disk("other"), ..found.spec },
     };
-    node.kill_agent();
+    node.kill_agent().await;
     node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
     let start = InstanceCommand::SetRun {
         id,
@@ -198,14 +198,14 @@ async fn a_pool_that_is_away_takes_no_instance_with_it() {
     assert_eq!(node.settled(id).await.0, Phase::Stopped);
     let stamp = node.dir.path().join("storage-pools/default/pool.json");
     let ours = std::fs::read(&stamp).unwrap();
-    node.kill_agent();
+    node.kill_agent().await;
     std::fs::write(&stamp, r#"{"pool":"another","member":"node1"}"#).unwrap();
     node.start_agent();
     let default = PoolName::new("default").unwrap();
     node.until(|view| matches!(view.pools.get(&default)?.status.get(&ME)?, PoolStatus::Failed { .. }).then_some(()))
         .await;
     node.run(id, Intent::Running);
-    node.kill_agent();
+    node.kill_agent().await;
     std::fs::write(&stamp, ours).unwrap();
     node.start_agent();
     assert_eq!(node.settled(id).await, (Phase::Running, None));
