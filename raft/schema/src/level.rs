@@ -2,15 +2,18 @@
 //!
 //! A release has one level, however many features it adds, because the leader raises the cluster directly to the lowest
 //! level that a member announces. Release 5699558 has level 2, and 05a1929 has level 9. No release has a level between
-//! them. The next release that adds a feature has level 10.
+//! them.
 //!
 //! Apply stores the text of a refusal when a move, a restore or a volume copy fails its final check. Replicas of all
 //! releases must store the same bytes, so the messages of the checks on keys, devices, addresses, volumes and project
 //! restrictions can be reworded only under a new level.
 
 /// Feature level of this build.
-pub const FEATURE_LEVEL: u32 = LEVEL_9;
+pub const FEATURE_LEVEL: u32 = LEVEL_10;
 
 /// Feature level of release 05a1929. It adds VMs, custom volumes, backup targets, live migration and failover, and apply
 /// refuses some values that level 2 accepts.
 pub const LEVEL_9: u32 = 9;
+
+/// Feature level of the next release. It protects an instance together with its volumes.
+pub const LEVEL_10: u32 = 10;
