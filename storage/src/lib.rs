@@ -62,7 +62,7 @@ pub use native::{Native, NativeBuild};
 pub use pool::{grow_pool, left_pools, open_pool, probe, remove_pool, take_pool, update_pool};
 pub use port::{Images, Snapshots, Space, Store, Streams, Volumes};
 pub use progress::Progress;
-pub use transfer::delta;
+pub use transfer::{catalog, delta};
 pub(crate) use volume::ROOTFS;
 pub use volume::{
     Accounting, Attached, Content, FoundVolume, Guid, Initial, NewVolume, Origin, Owner, Point, Root, Selection,

@@ -20,6 +20,7 @@
 //! [`delta`].
 
 mod block;
+pub mod catalog;
 pub mod delta;
 mod pack;
 mod record;

@@ -205,3 +205,66 @@ fn schedules_run_in_restricted_projects() {
     };
     wait::until_true("both have a backup and a snapshot", Duration::from_secs(80), done).unwrap();
 }
+
+/// The commands go to the last member, and the data is on the first.
+fn single_files(options: Options) {
+    let (bed, _keys) = start(options);
+    let (owner, node, dir) = (&bed.nodes[0].name, bed.nodes.last().unwrap(), bed.dir().display());
+    run(node, &format!("create c --empty --target {owner}"));
+    run(node, &format!("storage volume create default v --target {owner}"));
+    let write = |text: &str| {
+        std::fs::write(format!("{dir}/note"), text).unwrap();
+        run(node, &format!("file push -p {dir}/note c/etc/app/note"));
+        run(node, &format!("storage volume file push {dir}/note default v/note"));
+    };
+    write("first");
+    run(node, "snapshot create c s1");
+    run(node, "storage volume snapshot create default v s1");
+    run(node, "backup run nas c default/v");
+    write("second");
+    for line in [
+        "file pull c/s1/etc/app/note -",
+        "file pull c/etc/app/note - --snapshot s1",
+        "storage volume file pull default v/s1/note -",
+        "storage volume file pull default v/note - --snapshot s1",
+        "backup file pull nas c /etc/app/note -",
+        "backup file pull nas default/v note -",
+    ] {
+        assert_eq!(run(node, line), "first", "{line}");
+    }
+    for line in
+        ["file list c/s1/etc/app", "storage volume file list default v --snapshot s1", "backup file list nas default/v"]
+    {
+        assert_eq!(run(node, line).trim(), "note", "{line}");
+    }
+    assert!(stderr(node, "file pull c/etc/app/note - --snapshot s2", false).contains("Snapshot"));
+    assert!(stderr(node, "backup file pull nas c /etc/none -", false).contains("not found"));
+    run(node, "backup run nas c");
+    run(node, &format!("file pull -r c/s1/etc {dir}/first"));
+    run(node, "snapshot delete c s1");
+    run(node, "delete c");
+    run(node, &format!("backup file pull -r nas c /etc {dir}/second"));
+    for text in ["first", "second"] {
+        assert_eq!(std::fs::read_to_string(format!("{dir}/{text}/app/note")).unwrap(), text);
+    }
+
+    run(node, "storage volume create default disk size=16MiB --type=block");
+    run(node, "storage volume snapshot create default disk s1");
+    run(node, "backup run nas default/disk");
+    for line in ["backup file list nas default/disk", "storage volume file list default disk --snapshot s1"] {
+        assert!(stderr(node, line, false).contains("under a new name"), "{line}");
+    }
+}
+
+#[test]
+fn single_files_are_pulled_from_snapshots_and_backups() {
+    require!(btrfs());
+    single_files(Options { storage: "btrfs".into(), ..Options::fake(2) });
+}
+
+#[test]
+#[ignore = "make deep"]
+fn single_files_are_pulled_on_zfs() {
+    require!(facility::testbed().or_else(facility::zfs));
+    single_files(Options { storage: "zfs".into(), ..Options::fake(1) });
+}

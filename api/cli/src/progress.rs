@@ -57,7 +57,7 @@ fn progress_text(operation: &Operation) -> Option<String> {
     value.as_str().map(|text| printable(text).into_owned())
 }
 
-fn spinner(doing: &str) -> ProgressBar {
+pub(crate) fn spinner(doing: &str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

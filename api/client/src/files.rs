@@ -31,6 +31,16 @@ pub enum Tree {
         pool: String,
         name: String,
     },
+    /// A snapshot of an instance or a storage volume. Read-only.
+    Snapshot {
+        of: Box<Tree>,
+        name: String,
+    },
+    /// A backup in a backup target. Read-only.
+    Backup {
+        target: String,
+        id: String,
+    },
 }
 
 /// A file of a guest or volume. `mode` has the permission bits only.
@@ -145,11 +155,16 @@ pub struct NewFile {
 }
 
 fn path(tree: &Tree, file: &str) -> Path {
-    let owner = match tree {
+    owner(tree).segment("files").with("path", file)
+}
+
+fn owner(tree: &Tree) -> Path {
+    match tree {
         Tree::Instance(name) => Path::of("instances").segment(name),
         Tree::Volume { pool, name } => Path::volumes(pool).segment(name),
-    };
-    owner.segment("files").with("path", file)
+        Tree::Snapshot { of, name } => owner(of).segment("snapshots").segment(name),
+        Tree::Backup { target, id } => Path::of("backup-targets").segment(target).segment("backups").segment(id),
+    }
 }
 
 impl Client {
@@ -158,7 +173,11 @@ impl Client {
     /// # Errors
     /// When it does not exist, or is a device, pipe or socket.
     pub async fn read_file(&self, tree: &Tree, file: &str) -> Result<RemoteFile> {
-        let call = self.call(Method::GET, path(tree, file));
+        let mut call = self.call(Method::GET, path(tree, file));
+        if matches!(tree, Tree::Backup { .. }) {
+            // The member may have to read the whole backup first.
+            call = call.deadline(TRANSFER);
+        }
         let doing = call.doing();
         let response = self.transport.streamed(call).await?;
         let number =

@@ -1,12 +1,18 @@
 //! Backup targets, and the backups that they hold, as this member reaches them.
 
+use std::path::Path;
+use std::{fmt, io};
+
 use async_trait::async_trait;
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::{BackupTargetName, Timestamp, VolumeId};
 use basalt_types::backup_file::Index;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 
 use crate::backups::BackupFile;
 use crate::error::PortError;
+use crate::files::{FileAttributes, FileError};
 
 /// Backups of one instance or storage volume, oldest first. There is at least one.
 #[derive(Debug, Clone)]
@@ -30,6 +36,26 @@ pub struct Stored {
     pub incremental: bool,
 }
 
+/// A file in a backup.
+#[derive(Debug)]
+pub struct StoredFile {
+    pub attributes: FileAttributes,
+    pub content: StoredContent,
+}
+
+/// The content of a directory, a link or a regular file.
+pub enum StoredContent {
+    Names(Vec<String>),
+    Target(Vec<u8>),
+    Data(BoxStream<'static, io::Result<Bytes>>),
+}
+
+impl fmt::Debug for StoredContent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StoredContent")
+    }
+}
+
 /// Access to backup targets. Each member has the keys.
 #[async_trait]
 pub trait BackupTargets: Send + Sync {
@@ -45,6 +71,8 @@ pub trait BackupTargets: Send + Sync {
         id: &str,
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError>;
+    /// Opens a file in a backup. The first call for a volume may read all of its backup.
+    async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError>;
     /// Removes a backup. [`PortError::Conflict`] if others build on it.
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError>;
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_model::{InstanceId, PoolName, VolumeId};
+use basalt_model::{InstanceId, PoolName, SnapshotId, VolumeId};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -26,6 +26,8 @@ pub enum Tree {
     Instance(InstanceId),
     /// A storage volume with a file system. Containers that have it see the same owners.
     Volume(VolumeId),
+    /// A snapshot of such a volume, or of a container's root volume. Read-only.
+    Snapshot(VolumeId, SnapshotId),
 }
 
 /// Reason why a file operation failed.

@@ -25,7 +25,8 @@ use crate::{etag, render, spec};
 
 pub const ROOT: &str = "/1.0/backup-targets";
 
-fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
+/// Finds a backup target by name.
+pub fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
     let missing = || Error::NotFound(format!("Backup target {name:?}"));
     let valid = BackupTargetName::new(name).map_err(|_| missing())?;
     call.view.backup_targets.get(&valid).cloned().ok_or_else(missing)

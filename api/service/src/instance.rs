@@ -5,7 +5,7 @@ mod address;
 mod copy;
 pub mod create;
 pub mod delete;
-mod find_snapshot;
+pub mod find_snapshot;
 mod image_source;
 pub mod import;
 mod memory;

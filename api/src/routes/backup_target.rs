@@ -1,10 +1,13 @@
 //! Backup targets.
 
-use basalt_service::backup_target::{ROOT, create, delete, get, list, patch, put, stored, verify};
+use basalt_service::backup_target::{ROOT, create, delete, find, get, list, patch, put, stored, verify};
 use basalt_types::backup_target as wire;
 use basalt_types::network::Put;
 
-use crate::route::{Access, Parameter, Route};
+use crate::call::HttpCall;
+use crate::reply::Reply;
+use crate::route::{Access, BYTES, Parameter, Route};
+use crate::stream::files;
 
 pub(crate) fn routes() -> Vec<Route> {
     let own = vec![
@@ -58,6 +61,15 @@ pub(crate) fn routes() -> Vec<Route> {
         .at_member()
         .takes::<wire::VerifyPost>()
         .starts_operation(),
+        Route::get("/{name}/backups/{backup}/files", Access::Admin, file, "A file, link or directory in a backup.")
+            .with(&[Parameter::Path])
+            .returns_raw(BYTES)
+            .returns::<Vec<String>>(),
     ];
     own.into_iter().map(|route| route.under(ROOT)).collect()
+}
+
+async fn file(call: HttpCall, name: String, backup: String) -> Reply {
+    let (target, path) = (find(&call, &name)?.name, call.query("path").unwrap_or_default());
+    files::get_stored(&*call.ports.backup_targets, &target, &backup, path).await
 }

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use basalt_model::BackupTargetName;
+use basalt_port::backup_targets::{BackupTargets, StoredContent, StoredFile};
 use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
 use basalt_service::Spawner;
 use basalt_service::identity::lease::Lease;
@@ -62,6 +64,22 @@ pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, method: &
         }
     };
     describe(response.headers_mut(), &found)?;
+    Ok(response)
+}
+
+/// Like [`get`], for a file in a backup.
+///
+/// # Errors
+/// The file does not exist or cannot be read.
+pub(crate) async fn get_stored(targets: &dyn BackupTargets, target: &BackupTargetName, id: &str, path: &str) -> Reply {
+    let path = checked(path)?;
+    let StoredFile { attributes, content } = targets.file(target, id, &path).await.map_err(|e| refusal(&path, e))?;
+    let mut response = match content {
+        StoredContent::Names(names) => reply::sync(names)?,
+        StoredContent::Target(target) => reply::raw("application/octet-stream", target),
+        StoredContent::Data(data) => sized(Body::from_stream(data), attributes.size),
+    };
+    describe(response.headers_mut(), &attributes)?;
     Ok(response)
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Targets called `crowded…` take nothing, and those called `locked…` have another key. Backups of `damaged…` cannot be tried.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
@@ -10,8 +11,9 @@ use basalt_model::backup_target::BackupTarget;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, SnapshotId, StateView, VolumeId};
 use basalt_port::PortError;
-use basalt_port::backup_targets::{BackupTargets, Stored, StoredSeries};
+use basalt_port::backup_targets::{BackupTargets, Stored, StoredFile, StoredSeries};
 use basalt_port::backups::{BackupFile, Backups};
+use basalt_port::files::FileError;
 use basalt_types::backup_file::Index;
 
 use crate::archives::FakeBackups;
@@ -94,6 +96,10 @@ impl BackupTargets for FakeBackupTargets {
         }
         let file = format!("{}\n\n", serde_json::to_string(index).unwrap());
         self.files.open(Box::new(std::io::Cursor::new(file.into_bytes()))).await
+    }
+
+    async fn file(&self, _: &BackupTargetName, _: &str, _: &Path) -> Result<StoredFile, FileError> {
+        Err(FileError::NotFound)
     }
 
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {

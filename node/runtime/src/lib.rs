@@ -24,6 +24,7 @@ mod command;
 mod fs;
 mod gate;
 pub mod host_info;
+mod idle_cache;
 pub mod inherited;
 pub mod metrics;
 mod shutdown;
@@ -37,6 +38,7 @@ pub use command::{
 };
 pub use fs::ignore_missing;
 pub use gate::{Gate, Guard};
+pub use idle_cache::IdleCache;
 pub use shutdown::Shutdown;
 pub use supervisor::{OnExit, Supervisor};
 pub use task::{Panicked, Task, spawn, spawn_blocking};

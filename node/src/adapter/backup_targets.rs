@@ -1,17 +1,21 @@
 //! Backup targets for the API, and the instances and volumes that are made of what they hold.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use basalt_backup::browse::{Browser, Mount};
 use basalt_backup::repository::{Repository, Saved};
 use basalt_backup::targets::BackupTargets;
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId, backup_target as model};
 use basalt_pools::Pools;
 use basalt_port::PortError;
-use basalt_port::backup_targets::{BackupTargets as Port, Stored, StoredSeries};
+use basalt_port::backup_targets::{BackupTargets as Port, Stored, StoredFile, StoredSeries};
 use basalt_port::backups::{BackupFile, Growth};
+use basalt_port::files::FileError;
 use basalt_port::volumes::IncomingVolume;
-use basalt_runtime::chain;
+use basalt_runtime::{IdleCache, chain};
 use basalt_step::StepError;
 use basalt_step::port_error::{of_kind, refused};
 use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
@@ -23,10 +27,14 @@ use super::growth;
 
 /// Number of series that are looked at together.
 const AT_ONCE: usize = 8;
+/// Time for which the file index of a backup is kept after its last use.
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Access to backup targets; new volumes are made by the agent.
 #[derive(Debug)]
 pub struct NodeBackupTargets {
+    /// Backups whose files were read recently.
+    pub browsers: IdleCache<(BackupTargetName, String), Arc<Browser>>,
     pub backup_targets: Arc<BackupTargets>,
     pub pools: Arc<Pools>,
     pub incoming_volumes: Arc<IncomingVolumes>,
@@ -119,6 +127,15 @@ impl Port for NodeBackupTargets {
             content: Content { backup_target, series, guid: saved.guid, check, pools },
             incoming_volumes,
         }))
+    }
+
+    async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError> {
+        let open = async {
+            let (repository, series, saved) = find(&self.backup_targets, backup_target, id).await?;
+            let root = Mount { path: "/".into(), within: PathBuf::new(), backup: Some((series, saved.guid)) };
+            Ok::<_, PortError>(Arc::new(Browser::new(repository, [root])))
+        };
+        self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
     }
 
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {

@@ -46,6 +46,9 @@ impl AllFiles {
 
     /// Like [`Self::of`], for a change.
     fn to_change(&self, tree: Tree) -> Result<&dyn Files, FileError> {
+        if matches!(tree, Tree::Snapshot(..)) {
+            return Err(FileError::ReadOnly);
+        }
         keeps(&*self.containers.cluster, tree)?;
         self.of(tree)
     }

@@ -96,6 +96,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, (&volume_sender, &incoming_volumes)),
         backup_targets: Arc::new(NodeBackupTargets {
+            browsers: Default::default(),
             backup_targets: backup_targets.clone(),
             pools: pools.clone(),
             incoming_volumes: incoming_volumes.clone(),

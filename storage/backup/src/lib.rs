@@ -13,6 +13,7 @@
 //! repository.
 
 pub mod archive;
+pub mod browse;
 pub mod leftovers;
 pub mod metrics;
 pub mod repository;

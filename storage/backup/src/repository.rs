@@ -26,6 +26,7 @@
 //! **Not here.** When backups are made, and how a place is reached: both are the node's.
 
 mod chain;
+mod files;
 mod key;
 mod manifest;
 mod parts;
@@ -40,6 +41,7 @@ use basalt_storage::{Error, ErrorKind, Guid};
 
 use crate::store::{ObjectStore, WHAT};
 use chain::expired;
+pub use files::SavedFiles;
 pub use key::Key;
 pub use manifest::{Manifest, Saved};
 pub use save::{Draft, Source};

@@ -16,6 +16,7 @@ pub mod image_cache;
 pub mod layout;
 mod lock;
 pub mod metrics;
+pub mod snapshot_views;
 pub mod space;
 pub mod standby_copies;
 pub mod transfers;
@@ -34,6 +35,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use health::Health;
 use lock::Locks;
 pub use lock::{VolumeGuard, VolumeLock};
+use snapshot_views::SnapshotViews;
 use standby_copies::Copies;
 use transfers::Transfers;
 
@@ -65,6 +67,7 @@ pub struct Pools {
     reported: Mutex<BTreeSet<PoolName>>,
     /// Volumes in transit to this host.
     pub transfers: Transfers,
+    pub snapshot_views: SnapshotViews,
     /// Standby copies that are on this host.
     pub copies: Copies,
     /// Pools whose disks were looked at, kept current by [`health::PoolWatch`].
@@ -74,9 +77,9 @@ pub struct Pools {
 impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
-        let (slots, locks, pool_locks, space, reported, transfers) = Default::default();
+        let (slots, locks, pool_locks, space, reported, transfers, snapshot_views) = Default::default();
         let (copies, health) = (Copies::read(host.state_dir.join("standby-copies")), watch::channel(BTreeMap::new()).0);
-        Pools { host, slots, locks, pool_locks, space, reported, transfers, copies, health }
+        Pools { host, slots, locks, pool_locks, space, reported, transfers, snapshot_views, copies, health }
     }
 
     /// Returns the runner for programs that work on volumes.

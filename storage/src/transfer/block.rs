@@ -115,6 +115,12 @@ fn length(header: &[u8]) -> io::Result<usize> {
     length.ok_or_else(|| bad("contains a block that is too long"))
 }
 
+/// Returns the offset in the stream of a position from [`Reader::skip`], and the bytes from there to the end of its block.
+pub(super) fn locate(position: u64) -> (u64, u64) {
+    let (number, within) = (position / PAYLOAD as u64, position % PAYLOAD as u64);
+    (position + HEAD as u64 + (number + 1) * HEADER as u64, PAYLOAD as u64 - within)
+}
+
 fn sum(number: u64, block: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&number.to_le_bytes());
@@ -240,6 +246,8 @@ pub(super) struct Reader {
     block: Block,
     at: usize,
     number: u64,
+    /// Bytes of payload in the blocks so far.
+    payload: u64,
     ended: bool,
 }
 
@@ -249,7 +257,7 @@ impl Reader {
     }
 
     fn of(blocks: impl FnMut() -> io::Result<Block> + Send + 'static) -> Self {
-        Reader { blocks: Box::new(blocks), block: Vec::new(), at: 0, number: 0, ended: false }
+        Reader { blocks: Box::new(blocks), block: Vec::new(), at: 0, number: 0, payload: 0, ended: false }
     }
 
     /// Opens a stream in a file, if all of it is there.
@@ -311,6 +319,15 @@ impl Reader {
         Ok(())
     }
 
+    /// Skips at least one byte, and returns the position of the first in the payload of the stream.
+    pub(super) fn skip(&mut self, length: u64) -> io::Result<u64> {
+        let position = self.payload - (self.block.len() - self.at) as u64;
+        self.run(length, &mut |_| io::Result::Ok(()))?;
+        // `locate` relies on the writer, which fills every block but the last.
+        let is_regular = self.payload - (self.block.len() - HEADER) as u64 == (self.number - 1) * PAYLOAD as u64;
+        if is_regular { Ok(position) } else { Err(bad("contains a block that is too short")) }
+    }
+
     /// Checks that nothing follows but the end.
     pub(super) fn end(mut self) -> io::Result<()> {
         match self.at == self.block.len() && !self.next()? {
@@ -329,6 +346,7 @@ impl Reader {
             return Err(bad("is damaged: checksum mismatch"));
         }
         self.number += 1;
+        self.payload += (block.len() - HEADER) as u64;
         self.at = HEADER;
         self.block = block;
         self.ended = self.block.len() == HEADER;

@@ -20,6 +20,7 @@
 //! validated here, so that the other modules can rely on it: names are valid, modes and ids are in range.
 
 use std::io;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 
 use basalt_model::SnapshotId;
@@ -105,6 +106,12 @@ impl Run {
             _ => Part::Data,
         };
         (Run { offset: self.offset & !HOLE, ..self }, part)
+    }
+
+    /// Returns the end of an unmarked run, which must lie in the remaining range of its file.
+    pub(super) fn end(self, rest: Range<u64>) -> io::Result<u64> {
+        let is_inside = |end: &u64| self.length > 0 && self.offset >= rest.start && *end <= rest.end;
+        self.offset.checked_add(self.length).filter(is_inside).ok_or_else(|| bad("contains data outside of its file"))
     }
 
     pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {

@@ -24,7 +24,7 @@ use content::Target;
 use former::soften;
 
 /// Deeper trees are refused, as by all code here that walks trees.
-const MAX_DEPTH: usize = 512;
+pub(super) const MAX_DEPTH: usize = 512;
 
 /// Reads the label of the next tree.
 pub(super) fn begin(input: &mut Reader) -> io::Result<Label> {

@@ -1,5 +1,6 @@
 //! `basalt backup`: scheduled backups in other places. Files of single backups are made by `basalt export`.
 
+mod file;
 mod names;
 mod target;
 
@@ -27,6 +28,9 @@ pub(crate) enum Command {
     /// Manage backup targets: directories and S3 stores
     #[command(subcommand)]
     Target(target::Command),
+    /// List and pull single files of a backup
+    #[command(subcommand)]
+    File(file::Command),
     /// Create a backup encryption key
     ///
     /// `basaltd` looks for the key of a target in /etc/basalt/backup/TARGET.key, on each member. Keep a copy outside of the
@@ -109,6 +113,7 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::Target(command) => Box::pin(target::run(context, command)).await,
+        Command::File(command) => Box::pin(file::run(context, command)).await,
         Command::Key { path } => {
             create_key(&path).with_context(|| format!("cannot create {}", path.display()))?;
             context.say(format!("Created {}: copy it to all members, and to a safe place", path.display()))

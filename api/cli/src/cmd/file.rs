@@ -13,12 +13,12 @@ pub(crate) use push::push;
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Attributes, Client, Content, NewFile, Source, Tree};
+use basalt_client::{Attributes, Client, Content, NewFile, RemoteFile, Source, Tree};
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::context::Context;
 use crate::number::number;
-use crate::{edit, output};
+use crate::{edit, output, progress};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -39,6 +39,8 @@ pub(crate) enum Command {
         paths: Vec<String>,
         #[command(flatten)]
         directories: Directories,
+        #[command(flatten)]
+        from: FromSnapshot,
     },
     /// Edit a file in an instance, or replace its contents with standard input
     Edit {
@@ -63,6 +65,8 @@ pub(crate) enum Command {
     List {
         #[arg(value_name = "INSTANCE/PATH")]
         directory: Place,
+        #[command(flatten)]
+        from: FromSnapshot,
     },
 }
 
@@ -75,6 +79,23 @@ pub(crate) struct Directories {
     /// Create missing parent directories of the target
     #[arg(short = 'p', long)]
     create_dirs: bool,
+}
+
+// Option of `pull` and `list`.
+#[derive(Debug, Args)]
+pub(crate) struct FromSnapshot {
+    /// Read from this snapshot
+    #[arg(id = "from_snapshot", long = "snapshot", value_name = "NAME")]
+    snapshot: Option<String>,
+}
+
+impl FromSnapshot {
+    pub(crate) fn select(&self, place: Place) -> Place {
+        match self.snapshot.clone() {
+            Some(name) => Place { tree: Tree::Snapshot { of: Box::new(place.tree), name }, ..place },
+            None => place,
+        }
+    }
 }
 
 // What `create` makes.
@@ -130,6 +151,26 @@ impl Place {
         Self { tree, path: format!("/{path}") }
     }
 
+    /// Reads a file that the user has named. If it does not exist, the path is tried as `SNAPSHOT/PATH`.
+    async fn open(self, client: &Client) -> Result<(Self, RemoteFile)> {
+        let spinner = matches!(self.tree, Tree::Backup { .. }).then(|| progress::spinner("Indexing the backup"));
+        let found = client.read_file(&self.tree, &self.path).await;
+        if let Some(spinner) = spinner {
+            spinner.finish_and_clear();
+        }
+        let is_live = matches!(self.tree, Tree::Instance(_) | Tree::Volume { .. });
+        if is_live && found.as_ref().is_err_and(|error| error.is_not_found()) {
+            let path = self.path.trim_start_matches('/');
+            let (name, path) = path.split_once('/').unwrap_or((path, ""));
+            let tree = Tree::Snapshot { of: Box::new(self.tree.clone()), name: name.to_owned() };
+            let path = format!("/{path}");
+            if let Ok(found) = client.read_file(&tree, &path).await {
+                return Ok((Self { tree, path }, found));
+            }
+        }
+        Ok((self, found?))
+    }
+
     /// The file `name` in this directory.
     fn join(&self, name: &str) -> Self {
         Self { tree: self.tree.clone(), path: format!("{}/{name}", self.path.trim_end_matches('/')) }
@@ -138,8 +179,14 @@ impl Place {
 
 impl std::fmt::Display for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Tree::Instance(name) | Tree::Volume { name, .. }) = &self.tree;
-        write!(f, "{name}{}", self.path)
+        let path = &self.path;
+        match &self.tree {
+            Tree::Instance(name) | Tree::Volume { name, .. } => write!(f, "{name}{path}"),
+            Tree::Snapshot { of, name } => {
+                write!(f, "{}", Self { tree: (**of).clone(), path: format!("/{name}{path}") })
+            }
+            Tree::Backup { .. } => f.write_str(path),
+        }
     }
 }
 
@@ -175,9 +222,9 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
             let target = read(&paths.pop().unwrap_or_default())?;
             Box::pin(push(context, client, (&paths, target), directories, set)).await
         }
-        Command::Pull { mut paths, directories } => {
+        Command::Pull { mut paths, directories, from } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(read).collect::<Result<_>>()?;
+            let sources = paths.iter().map(|path| Ok(from.select(read(path)?))).collect::<Result<_>>()?;
             Box::pin(pull(context, client, (sources, &target), directories)).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
@@ -189,10 +236,16 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
             Ok(())
         }
         Command::Create { file, new } => create(context, client, &file, new).await,
-        Command::List { directory } => match client.read_file(&directory.tree, &directory.path).await?.content {
-            Content::Directory(names) => names.iter().try_for_each(output::line),
-            Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
-        },
+        Command::List { directory, from } => list(client, from.select(directory)).await,
+    }
+}
+
+/// Prints the names in a directory.
+pub(crate) async fn list(client: &Client, directory: Place) -> Result<()> {
+    let (directory, found) = directory.open(client).await?;
+    match found.content {
+        Content::Directory(names) => names.iter().try_for_each(output::line),
+        Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
     }
 }
 

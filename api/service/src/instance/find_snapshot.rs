@@ -11,7 +11,7 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The instance has no snapshot of that name.
-pub(crate) fn find(call: &Call, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
+pub fn find(call: &Call, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
     let valid = SnapshotName::new(name).ok();
     let found = valid.and_then(|name| call.view.snapshot_named(instance.id, &name).cloned());
     found.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?} of instance {:?}", instance.name.as_str())))

@@ -115,7 +115,7 @@ pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instanc
 ///
 /// # Errors
 /// The volume has no snapshot of that name.
-pub(crate) fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
+pub fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
     let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
     let found = all.find(|snapshot| snapshot.name.as_str() == name);
     let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));

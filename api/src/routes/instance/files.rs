@@ -1,6 +1,7 @@
 //! Instance files, over HTTP with attributes in headers, and over SFTP. They are on the instance's owner.
 
 use basalt_port::files::Tree;
+use basalt_service::instance::find_snapshot;
 
 use crate::call::HttpCall;
 use crate::error::Error;
@@ -28,6 +29,15 @@ pub(crate) fn routes() -> Vec<Route> {
             .local()
             .with(&[Parameter::Path])
             .returns_nothing(),
+        Route::get(
+            "/{name}/snapshots/{snapshot}/files",
+            Access::Projects,
+            get_in_snapshot,
+            "A file, link or directory in a snapshot.",
+        )
+        .with(&[Parameter::Path])
+        .returns_raw(BYTES)
+        .returns::<Vec<String>>(),
         Route::get("/{name}/sftp", Access::Projects, sftp, "The guest's files by SFTP.").upgrades("SFTP"),
     ]
 }
@@ -44,6 +54,14 @@ fn happened(call: &HttpCall, what: &str, name: &str) {
 async fn get(mut call: HttpCall, name: String) -> Reply {
     let instance = call.local_instance(&name).await?;
     let answer = files::get(call.ports.files.clone(), Tree::Instance(instance.id), path(&call)?, &call.method).await?;
+    happened(&call, "instance-file-retrieved", &name);
+    Ok(answer)
+}
+
+async fn get_in_snapshot(mut call: HttpCall, name: String, snapshot: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
+    let tree = Tree::Snapshot(instance.id.into(), find_snapshot::find(&call, &instance, &snapshot)?.id);
+    let answer = files::get(call.ports.files.clone(), tree, path(&call)?, &call.method).await?;
     happened(&call, "instance-file-retrieved", &name);
     Ok(answer)
 }

@@ -33,13 +33,14 @@ use async_trait::async_trait;
 use basalt_driver::{Drivers, GuestStatus, State};
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::volume::Content;
-use basalt_model::{Cluster, InstanceId, PoolName, VolumeId};
+use basalt_model::{Cluster, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::Pools;
 use basalt_port::PortError;
 use basalt_port::files::{
     FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
 };
 use basalt_runtime::spawn_blocking;
+use basalt_step::port_error::of_kind;
 use basalt_step::user_error::answer;
 use basalt_storage::confined::{Attributes, Chroot, Listing, Node, NodeKind};
 use basalt_storage::shift;
@@ -63,19 +64,16 @@ impl NodeFiles {
         match tree {
             Tree::Instance(id) => self.guest(id).await,
             Tree::Volume(id) => self.storage_volume(id).await,
+            Tree::Snapshot(id, snapshot) => self.snapshot(id, snapshot).await,
         }
     }
 
     /// Returns the pool of the volume.
     fn pool(&self, tree: Tree) -> Option<PoolName> {
-        let view = self.cluster.view();
-        match tree {
-            Tree::Instance(id) => {
-                let instance = view.instances.get(&id)?;
-                view.root_pool(&instance.project, &instance.spec)
-            }
-            Tree::Volume(id) => Some(view.volumes.get(&id)?.pool.clone()),
-        }
+        self.cluster.view().pool_of(match tree {
+            Tree::Instance(id) => id.into(),
+            Tree::Volume(id) | Tree::Snapshot(id, _) => id,
+        })
     }
 
     async fn guest(&self, id: InstanceId) -> Result<Root, FileError> {
@@ -148,7 +146,25 @@ impl NodeFiles {
         let map = map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
         let ids = || if map.base == 0 { Ids::same() } else { Ids::range(map.base, map.size) };
         let owners = Owners { uids: ids(), gids: ids() };
-        blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners))).await
+        blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
+    }
+
+    async fn snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Root, FileError> {
+        let state = self.cluster.view();
+        let pool = state.pool_of(id).ok_or_else(|| PortError::NotFound("Snapshot".into()))?;
+        if state.instances.get(&InstanceId(id.0)).is_some_and(|instance| instance.spec.kind != Kind::Container)
+            || state.volumes.get(&id).is_some_and(|volume| volume.content != Content::Files)
+        {
+            let why = "files cannot be read from a VM's disk or a block volume: copy the snapshot under a new name";
+            return Err(PortError::Invalid(why.into()).into());
+        }
+        let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
+        let view = self.pools.snapshot_views.open(&store, self.pools.lock(id), (id, snapshot)).await;
+        let view = view.map_err(|error| of_kind(error.kind(), answer(basalt_runtime::chain(&error))))?;
+        let ids =
+            view.shifted().filter(|map| map.base != 0).map_or_else(Ids::same, |map| Ids::range(map.base, map.size));
+        let owners = Owners { uids: ids.clone(), gids: ids };
+        blocking("open a snapshot", move || Ok(Root::of_volume(Chroot::open(&view.root())?, owners, Some(view)))).await
     }
 
     /// Runs `work` on the guest's files, as the guest's root.

@@ -23,7 +23,7 @@ pub(super) struct Parts {
 }
 
 /// Name of a part. `stream` begins the names of all parts of one stream.
-fn name(stream: &str, number: u32) -> String {
+pub(super) fn name(stream: &str, number: u32) -> String {
     format!("{stream}{number:06}")
 }
 

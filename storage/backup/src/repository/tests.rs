@@ -404,3 +404,62 @@ async fn nothing_stays_of_runs_without_an_end() {
     assert_eq!(bed.objects().len(), before);
     assert!(bed.restored(&repository, 0).await.unwrap());
 }
+
+/// Files are patched, punched, resized, linked and replaced from day to day.
+#[tokio::test]
+async fn single_files_are_read_as_they_were_saved() {
+    use std::os::unix::fs::{FileExt, symlink};
+
+    use basalt_port::backup_targets::StoredContent;
+    use basalt_port::files::FileError;
+    use futures_util::TryStreamExt;
+
+    use crate::browse::{Browser, Mount};
+
+    let bed = Bed::new(3, parts::PART + 700_001);
+    let repository = bed.repository().await;
+    for (day, size) in [parts::PART as u64 + 700_001, 3_000_001, 12_000_000].into_iter().enumerate() {
+        let root = bed.days[day].join("rootfs");
+        let large = std::fs::File::options().write(true).open(root.join("large")).unwrap();
+        large.write_all_at(&vec![0; day * 600_000], 1_000_000).unwrap();
+        large.write_all_at(b"patch", 262_142 * day as u64).unwrap();
+        large.set_len(size).unwrap();
+        std::fs::create_dir_all(root.join("a/b")).unwrap();
+        std::fs::write(root.join("a/b/kept"), "kept").unwrap();
+        std::fs::hard_link(root.join(["a/b/kept", "large", "a/b/kept"][day]), root.join("a/link")).unwrap();
+        for (target, link) in [("/../a/b", "absolute"), ("../a/./b", "a/relative"), ("loop", "loop")] {
+            symlink(target, root.join(link)).unwrap();
+        }
+        bed.save(&repository, day).await.unwrap();
+    }
+    for day in 0..3 {
+        let mount = |path: &str, within: &str, backup| Mount { path: path.into(), within: within.into(), backup };
+        let mounts = [
+            mount("/", "", Some((SERIES, guid(day)))),
+            mount("/srv/data/", "a", Some((SERIES, guid(0)))),
+            mount("/srv/data/cache", "", None),
+        ];
+        let browser = Browser::new(repository.clone(), mounts);
+        let read = async |path: &str| -> Result<Vec<u8>, FileError> {
+            Ok(match browser.open(Path::new(path)).await?.content {
+                StoredContent::Names(names) => names.join(" ").into(),
+                StoredContent::Target(target) => target,
+                StoredContent::Data(data) => data.try_collect::<Vec<_>>().await.unwrap().concat(),
+            })
+        };
+        for path in ["large", "a/link", &format!("of-day{day}")] {
+            let saved = std::fs::read(bed.days[day].join("rootfs").join(path)).unwrap();
+            assert!(read(path).await.unwrap() == saved, "{path} of day {day}");
+        }
+        for path in ["/absolute/kept", "a/relative/../b/kept", "/absolute/", "/srv/data/link"] {
+            assert_eq!(read(path).await.unwrap(), b"kept", "{path}");
+        }
+        assert_eq!(read("/..").await.unwrap(), format!("a absolute large loop of-day{day}").as_bytes());
+        assert_eq!(read("/absolute").await.unwrap(), b"/../a/b");
+        for (path, why) in
+            [("/loop/x", "levels"), ("/large/x", "Not a dir"), ("/x", "No such"), ("/srv/data/cache/x", "not in this")]
+        {
+            assert!(read(path).await.unwrap_err().to_string().contains(why), "{path}");
+        }
+    }
+}

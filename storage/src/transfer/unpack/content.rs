@@ -65,10 +65,7 @@ impl Unpacker<'_> {
                 self.progress.add(run.length);
                 continue;
             }
-            let end = run.offset.checked_add(run.length).filter(|end| run.offset >= at && *end <= target.size);
-            let Some(end) = end.filter(|_| run.length > 0) else {
-                return self.stream_context(Err(bad("contains data outside of its file")));
-            };
+            let end = self.stream_context(run.end(at..target.size))?;
             if part == Part::Hole {
                 self.entry_context(name, clear(target.file, run))?;
             } else {

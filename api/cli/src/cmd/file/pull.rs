@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Client, Content, Download};
+use basalt_client::{Client, Content, Download, RemoteFile};
 
 use super::{Directories, Place};
 use crate::context::Context;
@@ -30,13 +30,13 @@ pub(crate) async fn pull(
     }
     for source in sources {
         if target == "-" {
-            let found = client.read_file(&source.tree, &source.path).await?;
+            let (source, found) = source.open(client).await?;
             let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
             content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await?;
             continue;
         }
         let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
-        tree(context, client, &source, &to, directories.recursive).await?;
+        tree(context, client, source.open(client).await?, &to, directories.recursive).await?;
     }
     Ok(())
 }
@@ -51,12 +51,21 @@ fn is_file_name(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '\0'])
 }
 
-async fn tree(context: &Context, client: &Client, from: &Place, to: &Path, recursive: bool) -> Result<()> {
-    let mut open = vec![(from.clone(), to.to_owned())];
+async fn tree(
+    context: &Context,
+    client: &Client,
+    (from, found): (Place, RemoteFile),
+    to: &Path,
+    recursive: bool,
+) -> Result<()> {
+    let (mut open, mut first) = (vec![(from, to.to_owned())], Some(found));
     // Set the permissions of directories at the end: read-only directories could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
     while let Some((from, to)) = open.pop() {
-        let found = client.read_file(&from.tree, &from.path).await?;
+        let found = match first.take() {
+            Some(found) => found,
+            None => client.read_file(&from.tree, &from.path).await?,
+        };
         let writing = || format!("cannot write {}", to.display());
         match found.content {
             Content::Directory(_) if !recursive => bail!("{from} is a directory: add --recursive"),

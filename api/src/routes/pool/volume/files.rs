@@ -28,6 +28,15 @@ pub(super) fn routes() -> Vec<Route> {
             .local()
             .with(&[Parameter::Path])
             .returns_nothing(),
+        Route::get(
+            "/{kind}/{volume}/snapshots/{snapshot}/files",
+            OWNER,
+            get,
+            "A file, link or directory in a snapshot.",
+        )
+        .with(&[Parameter::Path])
+        .returns_raw(BYTES)
+        .returns::<Vec<String>>(),
         Route::get("/{kind}/{volume}/sftp", OWNER, sftp, "The volume's files by SFTP.").upgrades("SFTP"),
     ]
 }
@@ -42,7 +51,10 @@ fn happened(call: &HttpCall, action: &str, volume: &Volume) {
 
 async fn get(mut call: HttpCall, place: Place) -> Reply {
     let volume = find::with_files(&mut call, &place).await?;
-    let tree = Tree::Volume(volume.id);
+    let tree = match place.snapshot.as_str() {
+        "" => Tree::Volume(volume.id),
+        snapshot => Tree::Snapshot(volume.id, find::existing(&call, &volume, snapshot)?.id),
+    };
     let answer = files::get(call.ports.files.clone(), tree, path(&call)?, &call.method).await?;
     happened(&call, "storage-volume-file-retrieved", &volume);
     Ok(answer)

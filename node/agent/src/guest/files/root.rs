@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use basalt_port::files::{OpenOptions, SetAttributes};
+use basalt_storage::TreeView;
 use basalt_storage::confined::{Chroot, Directory, Listing, Node, NodeKind};
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
@@ -55,6 +56,8 @@ pub(super) struct Root {
     owners: Arc<Owners>,
     /// Whether this is the view of a running guest, which includes kernel file systems.
     live: bool,
+    /// Keeps a snapshot mounted.
+    _view: Option<Arc<TreeView>>,
 }
 
 /// Kind of access to a file.
@@ -82,12 +85,12 @@ impl Root {
             return Err(io::Error::other("the guest's process is not in a container"));
         }
         let owners = Owners { uids: ids(process, "uid_map")?, gids: ids(process, "gid_map")? };
-        Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), live: true })
+        Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), live: true, _view: None })
     }
 
     /// Returns the root directory of a volume on which no guest runs.
-    pub(super) fn of_volume(chroot: Chroot, owners: Owners) -> Root {
-        Root { chroot, owners: Arc::new(owners), live: false }
+    pub(super) fn of_volume(chroot: Chroot, owners: Owners, view: Option<Arc<TreeView>>) -> Root {
+        Root { chroot, owners: Arc::new(owners), live: false, _view: view }
     }
 
     pub(super) fn owners(&self) -> Arc<Owners> {

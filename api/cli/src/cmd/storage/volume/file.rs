@@ -5,7 +5,7 @@ use basalt_client::Client;
 use clap::Subcommand;
 
 use super::Location;
-use crate::cmd::file::{self, Directories, New, Place, Set};
+use crate::cmd::file::{self, Directories, FromSnapshot, New, Place, Set};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -30,6 +30,8 @@ pub(crate) enum Command {
         paths: Vec<String>,
         #[command(flatten)]
         directories: Directories,
+        #[command(flatten)]
+        from: FromSnapshot,
         #[command(flatten)]
         location: Location,
     },
@@ -67,6 +69,8 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME[/PATH]")]
         directory: String,
         #[command(flatten)]
+        from: FromSnapshot,
+        #[command(flatten)]
         location: Location,
     },
 }
@@ -78,9 +82,9 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             let (client, target) = (location.client(client), Place::in_pool(&pool, &target));
             return Box::pin(file::push(context, &client, (&paths, target), directories, set)).await;
         }
-        Command::Pull { pool, mut paths, directories, location } => {
+        Command::Pull { pool, mut paths, directories, from, location } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| Place::in_pool(&pool, path)).collect();
+            let sources = paths.iter().map(|path| from.select(Place::in_pool(&pool, path))).collect();
             return Box::pin(file::pull(context, &location.client(client), (sources, &target), directories)).await;
         }
         Command::Edit { pool, file, location } => {
@@ -93,8 +97,8 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         Command::Create { pool, file, new, location } => {
             (location, file::Command::Create { file: Place::in_pool(&pool, &file), new })
         }
-        Command::List { pool, directory, location } => {
-            (location, file::Command::List { directory: Place::in_pool(&pool, &directory) })
+        Command::List { pool, directory, from, location } => {
+            (location, file::Command::List { directory: Place::in_pool(&pool, &directory), from })
         }
     };
     file::run(context, &location.client(client), command).await

@@ -1,0 +1,86 @@
+//! Reads single files of a backup, without space in any pool.
+
+use std::sync::Arc;
+
+use basalt_model::VolumeId;
+use basalt_storage::catalog::{Catalog, Entry, Layout, Segment};
+use basalt_storage::{Error, Guid};
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use tokio::sync::Mutex;
+
+use super::parts::{self, PART};
+use super::save::CHANGES;
+use super::{Repository, chain, manifest};
+use crate::store::WHAT;
+
+const BUFFER: usize = 1 << 20;
+
+/// The files of one volume in a backup.
+#[derive(Debug)]
+pub struct SavedFiles {
+    pub root: Arc<Entry>,
+    repository: Repository,
+    streams: Vec<Changes>,
+}
+
+#[derive(Debug)]
+struct Changes {
+    name: String,
+    /// The part that was read last, with its number. The next file is usually in it.
+    cached: Mutex<Option<(u64, Bytes)>>,
+}
+
+impl Repository {
+    /// Lists the files of a backup, for which it reads the whole chain. `None` if the backup is of a disk.
+    pub async fn files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
+        let (mut catalog, mut streams) = (Catalog::default(), Vec::new());
+        for saved in chain::chain(&self.saved(series).await?, guid)? {
+            let manifest = self.manifest(series, &saved).await?;
+            if manifest.disk.is_some() {
+                return Ok(None);
+            }
+            if manifest.changes.count > 0 {
+                let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
+                let (near, mut far) = tokio::io::duplex(BUFFER);
+                let applied = async move { catalog.apply(WHAT, &mut far).await };
+                let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
+                loaded?;
+                catalog = applied?;
+                streams.push(Changes { name, cached: Mutex::default() });
+            }
+        }
+        Ok(catalog.root().map(|root| SavedFiles { root, repository: self.clone(), streams }))
+    }
+}
+
+impl SavedFiles {
+    /// Returns the content of one of these files. Only the parts that hold it are fetched.
+    pub fn read(self: Arc<Self>, file: Arc<Layout>) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+        stream::try_unfold((self, file, 0), |(files, file, at)| async move {
+            let bytes: Bytes = match file.segment(at) {
+                None => return Ok(None),
+                Some(Segment::Hole { length }) => vec![0; length.min(BUFFER as u64) as usize].into(),
+                Some(Segment::Data { stream, offset, length }) => files.data(stream, offset, length).await?,
+            };
+            let next = at + bytes.len() as u64;
+            Ok(Some((bytes, (files, file, next))))
+        })
+    }
+
+    /// Returns up to `length` bytes of a stream, and at least one.
+    async fn data(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
+        let Changes { name, cached } = &self.streams[stream];
+        let (number, start) = (offset / PART as u64, (offset % PART as u64) as usize);
+        let mut cached = cached.lock().await;
+        let part: Bytes = match &*cached {
+            Some((held, part)) if *held == number => part.clone(),
+            Some(_) | None => self.repository.read(&parts::name(name, number as u32)).await?.into(),
+        };
+        *cached = Some((number, part.clone()));
+        if start >= part.len() {
+            return Err(Error::invalid(WHAT, format!("part {number} of {name} is too short")));
+        }
+        Ok(part.slice(start..part.len().min(start + length as usize)))
+    }
+}

@@ -1,0 +1,41 @@
+//! Snapshots that are open for reading single files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::IdleCache;
+use basalt_storage::{Error, Point, Store, TreeView};
+
+use crate::lock::{VolumeGuard, VolumeLock};
+
+/// A recursive pull sends one request per file, and on ZFS each view is a clone.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The views that were used recently.
+#[derive(Debug, Default)]
+pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), Open>);
+
+type Open = (Arc<TreeView>, Arc<VolumeGuard>);
+
+impl SnapshotViews {
+    /// Returns a view of a snapshot. It does not hold the volume's lock, so that a stalled download cannot delay a move.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] while another task needs the whole volume.
+    pub async fn open(
+        &self,
+        store: &Store,
+        lock: VolumeLock,
+        (id, snapshot): (VolumeId, SnapshotId),
+    ) -> Result<Arc<TreeView>, Error> {
+        if lock.is_recalled() {
+            return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });
+        }
+        let open = async {
+            let guard = Arc::new(lock.export_volume().await);
+            store.snapshots.view(id, Point::Snapshot(snapshot)).await.map(|view| (Arc::new(view), guard))
+        };
+        Ok(self.0.get((id, snapshot), IDLE_TIMEOUT, open).await?.0)
+    }
+}

@@ -1,0 +1,235 @@
+//! The tree that a chain of change streams produces, in memory and without file content: for each file, the catalog
+//! records where its data is in the streams. Single files can then be read without creating a volume.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use basalt_runtime::spawn_blocking;
+use tokio::io::AsyncRead;
+
+use super::block::{self, Reader, bad};
+use super::record::{Meta, Part, Record, Run};
+use super::{broken, unpack};
+use crate::{Error, Progress};
+
+/// Memory limit for the entries of one stream, in bytes.
+const MEMORY: usize = 1 << 30;
+/// Memory of an entry without its name and content, including the overhead of its directory and the allocator.
+const ENTRY: usize = 200;
+
+type Entries = BTreeMap<Vec<u8>, Arc<Entry>>;
+
+/// A file of any type.
+#[derive(Debug)]
+pub struct Entry {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// In seconds since 1970.
+    pub modified: i64,
+    pub content: Content,
+}
+
+/// The content of an [`Entry`].
+#[derive(Debug)]
+pub enum Content {
+    Directory(Entries),
+    File(Arc<Layout>),
+    Symlink(Vec<u8>),
+    /// A device, FIFO or socket.
+    Special,
+}
+
+/// The location of a regular file's data.
+#[derive(Debug, Default)]
+pub struct Layout {
+    pub size: u64,
+    /// Sorted and disjoint. The gaps are holes.
+    extents: Vec<Extent>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Extent {
+    start: u64,
+    end: u64,
+    stream: usize,
+    /// Of the first byte, in the payload of the stream.
+    position: u64,
+}
+
+/// Consecutive bytes of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Segment {
+    Hole {
+        length: u64,
+    },
+    /// Streams are numbered from 0, in the order in which they were applied.
+    Data {
+        stream: usize,
+        offset: u64,
+        length: u64,
+    },
+}
+
+impl Layout {
+    /// Returns the segment that starts at `offset`; `None` at the end of the file.
+    pub fn segment(&self, offset: u64) -> Option<Segment> {
+        (offset < self.size).then(|| match self.within(offset..self.size).next() {
+            Some(Extent { start, end, stream, position }) if start == offset => {
+                let (offset, length) = block::locate(position);
+                Segment::Data { stream, offset, length: length.min(end - start) }
+            }
+            next => Segment::Hole { length: next.map_or(self.size, |next| next.start) - offset },
+        })
+    }
+
+    /// Returns the extents, clipped to a range of the file.
+    fn within(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
+        let first = self.extents.partition_point(|extent| extent.end <= range.start);
+        self.extents[first..].iter().map_while(move |extent| {
+            let (start, end) = (extent.start.max(range.start), extent.end.min(range.end));
+            (start < end).then(|| Extent { start, end, position: extent.position + (start - extent.start), ..*extent })
+        })
+    }
+}
+
+/// The files of a volume. The default is an empty volume.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    top: Entries,
+    streams: usize,
+}
+
+impl Catalog {
+    /// Reads the next change stream of the chain to its end.
+    pub async fn apply(self, place: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
+        let (blocks, read) = block::channel();
+        let scan = Scan { input: Reader::new(read), stream: self.streams, memory: 0 };
+        let scanned = spawn_blocking("catalog changes", move || scan.tree(&self.top));
+        let unseen = Progress::new();
+        tokio::select! {
+            done = scanned => done?.map_err(|error| broken(place, error)),
+            never = block::read(blocks, input, &unseen) => match never {},
+        }
+    }
+
+    /// Returns the directory that is the guest's `/`. A disk has none.
+    pub fn root(&self) -> Option<Arc<Entry>> {
+        self.top.get(crate::ROOTFS.as_bytes()).cloned()
+    }
+}
+
+impl Entry {
+    /// Returns the entries of a directory.
+    pub fn entries(&self) -> Option<&Entries> {
+        if let Content::Directory(entries) = &self.content { Some(entries) } else { None }
+    }
+}
+
+fn entry(meta: Meta, content: Content) -> (Vec<u8>, Arc<Entry>) {
+    let Meta { name, mode, uid, gid, modified: (modified, _), .. } = meta;
+    (name, Arc::new(Entry { mode, uid, gid, modified, content }))
+}
+
+/// A directory whose records are being read.
+struct Open<'a> {
+    meta: Meta,
+    before: Option<&'a Entries>,
+    entries: Entries,
+}
+
+struct Scan {
+    input: Reader,
+    stream: usize,
+    memory: usize,
+}
+
+impl Scan {
+    fn tree(mut self, before: &Entries) -> io::Result<Catalog> {
+        let mut parents = Vec::new();
+        let mut current = Open { meta: Meta::default(), before: Some(before), entries: Entries::new() };
+        let missing = || bad("refers to a file that does not exist");
+        loop {
+            let before = current.before;
+            let former = |name: &[u8]| before?.get(name);
+            let (name, entry) = match Record::read(&mut self.input)? {
+                Record::Dir(meta) if parents.len() < unpack::MAX_DEPTH => {
+                    let before = former(&meta.name).and_then(|entry| entry.entries());
+                    parents.push(std::mem::replace(&mut current, Open { meta, before, entries: Entries::new() }));
+                    continue;
+                }
+                Record::Up => {
+                    let done = std::mem::replace(&mut current, parents.pop().ok_or_else(|| bad("leaves its tree"))?);
+                    entry(done.meta, Content::Directory(done.entries))
+                }
+                Record::File(meta, size) => entry(meta, self.runs(&Layout::default(), size)?),
+                Record::Patch(meta, size) => match former(&meta.name).map(|entry| &entry.content) {
+                    Some(Content::File(before)) => entry(meta, self.runs(before, size)?),
+                    Some(_) | None => return Err(missing()),
+                },
+                Record::Symlink(meta, target) => {
+                    self.reserve(target.len())?;
+                    entry(meta, Content::Symlink(target))
+                }
+                Record::Special(meta, ..) => entry(meta, Content::Special),
+                Record::Keep(name) => {
+                    let kept = former(&name).cloned().ok_or_else(missing)?;
+                    (name, kept)
+                }
+                Record::HardLink { name, existing } => {
+                    (name, earlier(parents.iter().chain([&current]), &existing).ok_or_else(missing)?)
+                }
+                Record::Mark(_) => continue,
+                Record::End { .. } if parents.is_empty() => {
+                    unpack::end(self.input)?;
+                    return Ok(Catalog { top: current.entries, streams: self.stream + 1 });
+                }
+                Record::Dir(_) | Record::Disk(_) | Record::Tree(_) | Record::End { .. } | Record::Last => {
+                    return Err(bad("is not a valid tree of files"));
+                }
+            };
+            self.reserve(ENTRY + name.len())?;
+            current.entries.insert(name, entry);
+        }
+    }
+
+    /// Reads the runs of a file. The ranges between them keep their previous content.
+    fn runs(&mut self, before: &Layout, size: u64) -> io::Result<Content> {
+        let (mut extents, mut at) = (Vec::new(), 0);
+        loop {
+            let (run, part) = match Run::read(&mut self.input)?.unmarked() {
+                (Run::END, Part::Data) => break,
+                (_, Part::Same) => continue,
+                other => other,
+            };
+            let end = run.end(at..size)?;
+            self.reserve(size_of::<Extent>())?;
+            extents.extend(before.within(at..run.offset));
+            if part == Part::Data {
+                let position = self.input.skip(run.length)?;
+                extents.push(Extent { start: run.offset, end, stream: self.stream, position });
+            }
+            at = end;
+        }
+        extents.extend(before.within(at..size));
+        extents.shrink_to_fit();
+        Ok(Content::File(Arc::new(Layout { size, extents })))
+    }
+
+    fn reserve(&mut self, bytes: usize) -> io::Result<()> {
+        self.memory += bytes;
+        if self.memory <= MEMORY { Ok(()) } else { Err(bad("is too large to be listed: restore all of it instead")) }
+    }
+}
+
+/// Finds the target of a hard link. Its path passes through directories that are still open, then through complete ones.
+fn earlier<'a>(mut open: impl Iterator<Item = &'a Open<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
+    let mut names = path.split(|byte| *byte == b'/').peekable();
+    let top = open.next()?;
+    let deepest = open.take_while(|open| names.next_if(|name| *name == open.meta.name).is_some()).last().unwrap_or(top);
+    let first = deepest.entries.get(names.next()?)?;
+    let found = names.try_fold(first, |entry, name| entry.entries()?.get(name))?;
+    found.entries().is_none().then(|| found.clone())
+}
