@@ -44,6 +44,7 @@ mod pool;
 mod port;
 mod progress;
 pub mod shift;
+mod sparse;
 mod state_id;
 pub mod transfer;
 pub mod volume;

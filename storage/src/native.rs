@@ -2,6 +2,7 @@
 //! is faster than reading trees, but only a pool of the same format can receive it.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
@@ -14,6 +15,11 @@ use crate::{Build, Error, Guid, NewVolume, Progress};
 pub trait Native: Send + Sync + Debug {
     /// Name of the format: only a pool with an equal one can read it.
     fn format(&self) -> &'static str;
+
+    /// The same pool with a more compact format, which earlier releases and other servers cannot read. Its builds read both.
+    fn newer(&self) -> Option<Arc<dyn Native>> {
+        None
+    }
 
     /// Writes a snapshot, or the changes to it from the earlier one that is named first. `progress` counts the bytes written.
     async fn send(

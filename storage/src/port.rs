@@ -90,11 +90,11 @@ pub trait Volumes: Send + Sync + Debug {
     /// success.
     async fn destroy(&self, id: VolumeId) -> Result<(), Error>;
 
-    /// Bytes that the volume uses, excluding space that is only reserved. Bytes shared with its image count only if the
-    /// pool cannot distinguish them. May walk the tree: seconds, not microseconds.
+    /// Bytes that the volume uses, excluding space that is only reserved. Bytes shared with its snapshots count, and,
+    /// except on ZFS, those shared with its image. May walk the tree: seconds, not microseconds.
     async fn usage(&self, id: VolumeId) -> Result<u64, Error>;
 
-    /// Size and use of the whole pool.
+    /// Size and use of the whole pool. The agent calls this every few seconds, and drivers do their periodic work in it.
     async fn space(&self) -> Result<Space, Error>;
 
     /// What is wrong with the underlying disks of a pool that still works, such as a mirror with one disk. `None` if

@@ -17,7 +17,7 @@ use crate::pipe::{Input, Output, SectionWriter};
 use crate::request::{Answer, Head, Refusal, Request};
 use crate::scratch::Scratch;
 use plan::{Plan, StateToSend, is_described};
-pub(crate) use plan::{keep_checksums, remember, state};
+pub(crate) use plan::{keep_checksums, readable, remember, state};
 
 /// The volumes that this member sends.
 #[async_trait]
@@ -55,6 +55,8 @@ pub enum Freeze {
     IfPossible,
     /// A guest writes to the disk.
     Always,
+    /// If possible, and under this id. It stays as the base for the next round of a move, until the [`Library`] removes it.
+    Keep(SnapshotId),
 }
 
 /// Answers one request.
@@ -90,7 +92,7 @@ pub(crate) async fn send(
     packing.set(export.compress);
     let frozen = match (request.point, export.freeze) {
         (Some(_), _) | (None, Freeze::Never) => None,
-        (None, need) => match freeze(&export.store, scratch, request.source).await {
+        (None, need) => match freeze(&export.store, scratch, request.source, need).await {
             Ok(snapshot) => Some(snapshot),
             Err(error) if need == Freeze::Always => {
                 let why = format!("cannot take a snapshot: {}", chain(&error));
@@ -103,13 +105,14 @@ pub(crate) async fn send(
             }
         },
     };
-    let source = Source { store: &export.store, request, is_described };
+    let keeps = frozen.map(Freeze::Keep) == Some(export.freeze);
+    let source = Source { store: &export.store, request, is_described, keeps };
     let sent = tokio::select! {
         biased;
         sent = source.send(frozen, &mut input, &mut output) => sent,
         () = &mut over => Ok(()),
     };
-    if let Some(frozen) = frozen {
+    if let Some(frozen) = frozen.filter(|_| !keeps) {
         scratch.end(&export.store, request.source, frozen).await;
     }
     sent
@@ -128,8 +131,11 @@ async fn export_volume(library: &dyn Library, request: &Request) -> Result<(Volu
 }
 
 /// Takes a snapshot of the present state.
-async fn freeze(store: &Store, scratch: &Scratch, volume: VolumeId) -> Result<SnapshotId, Error> {
-    let snapshot = scratch.begin(volume).await?;
+async fn freeze(store: &Store, scratch: &Scratch, volume: VolumeId, need: Freeze) -> Result<SnapshotId, Error> {
+    let snapshot = match need {
+        Freeze::Keep(snapshot) => scratch.add(volume, snapshot).await.map(|()| snapshot)?,
+        Freeze::Never | Freeze::IfPossible | Freeze::Always => scratch.begin(volume).await?,
+    };
     match store.snapshots.take(volume, snapshot).await {
         Ok(()) => Ok(snapshot),
         Err(error) => {
@@ -144,6 +150,8 @@ struct Source<'a> {
     request: &'a Request,
     /// Whether the first state is compared with what the receiver describes.
     is_described: bool,
+    /// Whether the snapshot of the present state stays.
+    keeps: bool,
 }
 
 impl Source<'_> {
@@ -155,7 +163,7 @@ impl Source<'_> {
                 return Ok(output.message(&Answer::Refused(refusal)).await?);
             }
         };
-        output.message(&Answer::Offer(plan.offer(self.request.source))).await?;
+        output.message(&Answer::Offer(plan.offer(self.request.source, self.keeps))).await?;
         match &plan.native {
             Some(native) => self.native(&**native, &plan, output).await,
             None => self.changes(&plan, input, output).await,

@@ -12,7 +12,7 @@
 //! which every copy keeps: a refresh is based on the newest common state, and each snapshot on the previous one.
 //! Without a common state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends
 //! cache the checksums of their volumes, and only read what has changed. Pools of the same kind use their file system's
-//! native streams.
+//! native streams. In a move between such pools, both ends keep the last state of each round as the base for the next one.
 //!
 //! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
 //! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are

@@ -85,6 +85,9 @@ pub(crate) struct Offer {
     pub(crate) states: u64,
     /// Approximate number of bytes to process.
     pub(crate) bytes: u64,
+    /// Whether the sender keeps the last state, as the base for the next round of a move.
+    #[serde(default)]
+    pub(crate) keeps: bool,
 }
 
 /// What the first state is compared with.

@@ -74,7 +74,7 @@ impl Scratch {
     /// Removes a snapshot that a crash has left, from whichever of these pools has its volume. `is_all` says that there are
     /// no other pools. The caller holds the volume's lock, so if a transfer still needed it, that has ended.
     pub async fn remove(&self, volume: VolumeId, snapshot: SnapshotId, stores: &[Store], is_all: bool) {
-        if !tokio::fs::try_exists(self.note(volume, snapshot)).await.unwrap_or(true) {
+        if !tokio::fs::try_exists(self.note(volume, snapshot)).await.unwrap_or(false) {
             return;
         }
         for store in stores {

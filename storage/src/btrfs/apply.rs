@@ -6,16 +6,15 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::copy_file_range;
+use rustix::fs::{FallocateFlags, copy_file_range};
 use rustix::io::Errno;
 
 use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
 use crate::confined::{Node, NodeKind, Tree};
 use crate::shift::Ids;
-use crate::transfer;
+use crate::{sparse, transfer};
 
 /// Where the changes are made.
 #[derive(Debug, Clone, Copy)]
@@ -54,10 +53,8 @@ impl Changes {
     fn make(&mut self, command: Command<'_>) -> io::Result<()> {
         let (path, tree) = (self.allowed(command.path(Attribute::Path)?)?, &self.tree);
         match command.kind {
-            Kind::Write => {
-                let (offset, data) = (command.number(Attribute::Offset)?, command.value(Attribute::Data)?);
-                return self.file(path)?.write_all_at(data, offset);
-            }
+            Kind::Write => return write(self.file(path)?, command),
+            Kind::Allocate => return punch(self.file(path)?, command),
             Kind::Truncate => return self.file(path)?.set_len(command.number(Attribute::Size)?),
             Kind::Clone => return self.clone_range(path, command),
             Kind::File => tree.create(path, 0o600).map(drop),
@@ -98,7 +95,7 @@ impl Changes {
         Ok(&self.written.insert(written).1)
     }
 
-    /// Data that another file has, or had: both share it where the file system can do that.
+    /// Data that another file has, or had.
     fn clone_range(&mut self, path: &Path, command: Command<'_>) -> io::Result<()> {
         let (name, source) = (command.uuid(Attribute::CloneUuid)?, command.path(Attribute::ClonePath)?);
         let from = match &self.before {
@@ -106,18 +103,42 @@ impl Changes {
             Some(before) if Some(name) == self.head.parent => before.open_file(source)?,
             Some(_) | None => return Err(bad("shares data with another volume")),
         };
-        let (mut read_at, mut write_at) = (command.number(Attribute::CloneOffset)?, command.number(Attribute::Offset)?);
-        let mut left = command.number(Attribute::CloneLength)?;
-        let to = self.file(path)?;
-        while left > 0 {
-            let want = usize::try_from(left).unwrap_or(usize::MAX).min(1 << 30);
-            match copy_file_range(&from, Some(&mut read_at), to, Some(&mut write_at), want)? {
-                0 => return Err(bad("shares data that is not there")),
-                copied => left = left.saturating_sub(copied as u64),
-            }
-        }
-        Ok(())
+        share(&from, self.file(path)?, command)
     }
+}
+
+/// Writes data. Zeros become a hole: that is how version 1 sends one, and how older kernels do in any version.
+pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
+    let (at, data) = (command.number(Attribute::Offset)?, command.value(Attribute::Data)?);
+    if !sparse::is_zero(data) {
+        return sparse::write_data(file, at, data);
+    }
+    sparse::punch(file, at, data.len() as u64)?;
+    let end = at.saturating_add(data.len() as u64);
+    if file.metadata()?.len() < end { file.set_len(end) } else { Ok(()) }
+}
+
+/// Makes a hole. The kernel sends no other allocation.
+pub fn punch(file: &File, command: Command<'_>) -> io::Result<()> {
+    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    if command.value(Attribute::AllocateMode)? != hole.bits().to_le_bytes() {
+        return Err(bad("preallocates space, which is not supported"));
+    }
+    sparse::punch(file, command.number(Attribute::Offset)?, command.number(Attribute::Size)?)
+}
+
+/// Copies a part of a file: both share it where the file system can do that.
+pub fn share(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
+    let (mut read_at, mut write_at) = (command.number(Attribute::CloneOffset)?, command.number(Attribute::Offset)?);
+    let mut left = command.number(Attribute::CloneLength)?;
+    while left > 0 {
+        let want = usize::try_from(left).unwrap_or(usize::MAX).min(1 << 30);
+        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), want)? {
+            0 => return Err(bad("shares data that is not there")),
+            copied => left = left.saturating_sub(copied as u64),
+        }
+    }
+    Ok(())
 }
 
 /// Changes the owner of an entry. `ids` says how the other server has shifted it.

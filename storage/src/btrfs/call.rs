@@ -85,7 +85,8 @@ struct QuotaLimit {
     id: u64,
     flags: u64,
     referenced: u64,
-    rest: [u64; 3],
+    exclusive: u64,
+    rest: [u64; 2],
 }
 
 /// `struct file_handle` with that of an entry of btrfs.
@@ -108,6 +109,7 @@ const SET_RECEIVED: Opcode = opcode::read_write::<Received>(BTRFS, 37);
 const CONTROL_QUOTAS: Opcode = opcode::read_write::<QuotaControl>(BTRFS, 40);
 const CHANGE_GROUP: Opcode = opcode::write::<QuotaGroup>(BTRFS, 42);
 const SET_LIMIT: Opcode = opcode::read::<QuotaLimit>(BTRFS, 43);
+const RECOUNT: Opcode = opcode::write::<[u64; 8]>(BTRFS, 44);
 const AWAIT_QUOTAS: Opcode = opcode::none(BTRFS, 46);
 const INFO: Opcode = opcode::read::<Info>(BTRFS, 60);
 
@@ -264,10 +266,24 @@ pub(super) fn count_space(pool: impl AsFd) -> io::Result<()> {
     unsafe { ioctl::ioctl(&pool, NoArg::<AWAIT_QUOTAS>::new()) }.map_err(io::Error::from)
 }
 
-/// Limits the bytes in a subvolume, or removes the limit. `pool` must be another one: a subvolume that is full refuses it.
-pub(super) fn set_limit(pool: impl AsFd, subvolume: u64, bytes: Option<u64>) -> io::Result<()> {
+/// Has the space of each subvolume counted again, in the background.
+pub(super) fn recount_space(pool: impl AsFd) -> io::Result<()> {
+    // SAFETY: this operation reads one `struct btrfs_ioctl_quota_rescan_args`, which is eight numbers.
+    unsafe { ioctl::ioctl(pool, Setter::<RECOUNT, [u64; 8]>::new([0; 8])) }.map_err(io::Error::from)
+}
+
+/// Most bytes in a subvolume; by default, any number.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Limit {
+    pub(super) referenced: Option<u64>,
+    pub(super) exclusive: Option<u64>,
+}
+
+/// Limits the bytes in a subvolume. `pool` must be another one: a subvolume that is full refuses it.
+pub(super) fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
     // All bits mean that there is none.
-    let mut limit = QuotaLimit { id: subvolume, flags: 1, referenced: bytes.unwrap_or(u64::MAX), rest: [0; 3] };
+    let [referenced, exclusive] = [limit.referenced, limit.exclusive].map(|bytes| bytes.unwrap_or(u64::MAX));
+    let mut limit = QuotaLimit { id: subvolume, flags: 3, referenced, exclusive, rest: [0; 2] };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_limit_args`.
     unsafe { ioctl::ioctl(pool, Updater::<SET_LIMIT, QuotaLimit>::new(&mut limit)) }.map_err(io::Error::from)
 }

@@ -14,7 +14,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, Invocation, ignore_missing, spawn_blocking};
+use nix::fcntl::{FcntlArg, fcntl};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::OnceCell;
 
 use super::call;
 use super::receive::{BtrfsBuild, path_in};
@@ -30,13 +32,17 @@ const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 const BUFFER: usize = 256 << 10;
 
 /// The streams of one pool.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct BtrfsStreams {
     store: DirStore,
     trees: Subvolumes,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
     place: String,
+    /// Whether the receiver reads version 2, in which a hole takes one command.
+    wants_v2: bool,
+    /// Whether the kernel and `btrfs` write it.
+    has_v2: Arc<OnceCell<bool>>,
 }
 
 /// A subvolume to send: that of the volume, or one that a guest has made in it.
@@ -48,7 +54,16 @@ struct Part {
 
 impl BtrfsStreams {
     pub(super) fn new(store: DirStore, base: &Path, runner: Arc<dyn CommandRunner>, place: String) -> Self {
-        BtrfsStreams { store, trees: Subvolumes::new(base), runner, place }
+        BtrfsStreams { store, trees: Subvolumes::new(base), runner, place, wants_v2: false, has_v2: Arc::default() }
+    }
+
+    async fn sends_v2(&self) -> bool {
+        let probe = async || {
+            let kernel = tokio::fs::read_to_string("/sys/fs/btrfs/features/send_stream_version").await;
+            let help = self.runner.run(Invocation::new("btrfs").args(["send", "--help"])).await;
+            kernel.is_ok_and(|newest| newest.trim() != "1") && help.is_ok_and(|help| help.text().contains("--proto"))
+        };
+        self.wants_v2 && *self.has_v2.get_or_init(probe).await
     }
 
     async fn guid(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
@@ -83,12 +98,17 @@ impl BtrfsStreams {
                 progress.add(frame.len() as u64);
             }
             let mut command = Invocation::new("btrfs").args(["send", "-q"]).deadline(LONGEST);
+            if self.sends_v2().await {
+                command = command.args(["--proto", "2"]);
+            }
             if let Some(earlier) = earlier.iter().find(|earlier| earlier.frame.path == part.frame.path) {
                 command = command.arg("-p").arg(earlier.copy.display().to_string());
             }
             let sending = self.runner.stream(command.arg(part.copy.display().to_string())).await;
             let mut sending = sending.map_err(|error| Error::exec(&self.place, "send", error))?;
             if let Some(mut stream) = sending.stdout.take() {
+                // By default it holds half a command, and both ends would take turns. It works at any size.
+                let _ = fcntl(&stream, FcntlArg::F_SETPIPE_SZ(1 << 20));
                 let mut buffer = Vec::with_capacity(BUFFER);
                 while stream.read_buf(&mut buffer).await.map_err(failed)? > 0 {
                     out.write_all(&buffer).await.map_err(failed)?;
@@ -105,7 +125,11 @@ impl BtrfsStreams {
 #[async_trait]
 impl Native for BtrfsStreams {
     fn format(&self) -> &'static str {
-        "btrfs"
+        if self.wants_v2 { "btrfs-2" } else { "btrfs" }
+    }
+
+    fn newer(&self) -> Option<Arc<dyn Native>> {
+        Some(Arc::new(BtrfsStreams { wants_v2: true, ..self.clone() }))
     }
 
     async fn send(

@@ -26,10 +26,11 @@ pub use kind::{Attribute, Kind};
 
 const MAGIC: &[u8; 13] = b"btrfs-stream\0";
 const FRAME: &[u8; 13] = b"basalt-inner\0";
-/// The kernel writes newer versions only on request.
-const VERSION: u32 = 1;
-/// Most bytes of a command in this version.
-const LONGEST: usize = 64 << 10;
+/// The kernel writes this version only on request. It has a command for holes, and data without a length, up to the end of
+/// its command.
+const NEWEST: u32 = 2;
+/// Most bytes of a command, with the largest size of pages.
+const LONGEST: usize = 256 << 10;
 /// Length of a command without attributes, such as the end mark.
 pub const HEAD: usize = 10;
 
@@ -62,6 +63,7 @@ impl Frame {
 #[derive(Debug)]
 pub struct Stream<R> {
     input: R,
+    version: u32,
     attributes: Vec<u8>,
 }
 
@@ -69,12 +71,13 @@ pub struct Stream<R> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Command<'a> {
     pub kind: Kind,
+    version: u32,
     attributes: &'a [u8],
 }
 
 impl<R: Read> Stream<R> {
     pub fn new(input: R) -> Self {
-        Stream { input, attributes: Vec::new() }
+        Stream { input, version: 1, attributes: Vec::new() }
     }
 
     /// Reads the beginning of the stream.
@@ -87,8 +90,8 @@ impl<R: Read> Stream<R> {
         let mut version = [0; 4];
         self.fill(&mut version)?;
         match u32::from_le_bytes(version) {
-            VERSION => {}
-            other => return Err(bad(&format!("has version {other}, and only {VERSION} is supported"))),
+            known @ 1..=NEWEST => self.version = known,
+            other => return Err(bad(&format!("has version {other}, and the newest supported one is {NEWEST}"))),
         }
         let first = self.next_command()?;
         let state = first.uuid(Attribute::Uuid)?;
@@ -134,9 +137,9 @@ impl<R: Read> Stream<R> {
             return Err(bad("is damaged"));
         }
         let kind = u16::from_le_bytes(kind);
-        let found = usize::from(kind).checked_sub(1).and_then(|at| Kind::ALL.get(at));
+        let found = Kind::ALL.iter().find(|known| **known as u16 + 1 == kind);
         let found = found.ok_or_else(|| bad(&format!("has command {kind}, which is not supported")))?;
-        Ok(Command { kind: *found, attributes: &self.attributes })
+        Ok(Command { kind: *found, version: self.version, attributes: &self.attributes })
     }
 
     fn fill(&mut self, into: &mut [u8]) -> io::Result<()> {
@@ -150,7 +153,14 @@ impl<R: Read> Stream<R> {
 impl<'a> Command<'a> {
     pub fn value(&self, wanted: Attribute) -> io::Result<&'a [u8]> {
         let mut rest = self.attributes;
-        while let [a, b, c, d, after @ ..] = rest {
+        while let [a, b, after @ ..] = rest {
+            if self.version > 1 && u16::from_le_bytes([*a, *b]) == Attribute::Data as u16 {
+                if wanted == Attribute::Data {
+                    return Ok(after);
+                }
+                break;
+            }
+            let [c, d, after @ ..] = after else { break };
             let length = usize::from(u16::from_le_bytes([*c, *d]));
             let Some(value) = after.get(..length) else { break };
             if u16::from_le_bytes([*a, *b]) == wanted as u16 {

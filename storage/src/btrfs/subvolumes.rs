@@ -11,13 +11,13 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use basalt_runtime::ignore_missing;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
-use super::call::{self, TOP};
+use super::call::{self, Limit, TOP};
 use crate::confined::Tree;
 use crate::dir::{Abilities, Trees};
 use crate::{Space, filesystem};
@@ -34,12 +34,14 @@ const LEVELS: usize = 4;
 #[derive(Debug, Clone)]
 pub(super) struct Subvolumes {
     base: PathBuf,
+    /// Held while limits change, so that an adjustment does not bring back an earlier size.
+    pub(super) limits: Arc<Mutex<()>>,
 }
 
 impl Subvolumes {
     /// Those of the pool in this directory.
     pub(super) fn new(base: &Path) -> Self {
-        Subvolumes { base: base.to_owned() }
+        Subvolumes { base: base.to_owned(), limits: Arc::default() }
     }
 
     pub(super) fn find(base: &Path) -> io::Result<Abilities> {
@@ -128,11 +130,9 @@ impl Pool {
     fn remove(&self, path: &Path) -> io::Result<()> {
         let top = call::subvolume(File::open(path)?)?.id;
         let below = self.below(top)?;
-        if !below.is_empty() {
-            // From a full one, no other can be removed.
-            self.set_limit(top, None)?;
-        }
         for nested in below.iter().rev() {
+            // From a full one, no other can be removed.
+            self.set_limit(nested.parent, Limit::default())?;
             self.unlock(nested.parent)?;
             self.destroy(&self.holder(nested)?, &nested.name, nested.id)?;
         }
@@ -185,12 +185,13 @@ impl Trees for Subvolumes {
         call::snapshot(&source, parent, name)?;
         let copy = call::subvolume(File::open(to)?)?.id;
         // It has the original's limit and may be full, which would leave no space for what is added now.
-        pool.set_limit(copy, None)?;
+        pool.set_limit(copy, Limit::default())?;
         let (mut copies, mut read_only) = (HashMap::from([(top, copy)]), Vec::new());
         for nested in below {
             // One that has gone has taken those in it along.
             let Some(parent) = copies.get(&nested.parent) else { continue };
             if let Some((copy, was_read_only)) = pool.copy_nested(&nested, *parent)? {
+                pool.set_limit(copy, Limit::default())?;
                 copies.insert(nested.id, copy);
                 read_only.extend(was_read_only.then_some(copy));
             }

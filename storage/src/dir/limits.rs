@@ -7,12 +7,23 @@ use std::path::Path;
 use basalt_model::VolumeId;
 
 use super::Inner;
+use super::trees::allocated;
 use crate::{Content, Error, NewVolume, filesystem};
 
 /// The limits of a file system, each for all files in one directory. Everything here blocks.
 pub(crate) trait Limits: Debug + Send + Sync {
     /// Bytes that count towards the limit of a directory. Some file systems only count what is on disk.
     fn used(&self, directory: &Path) -> io::Result<u64>;
+
+    /// The same, if the file system counts them already.
+    fn counted(&self, directory: &Path) -> io::Result<Option<u64>> {
+        self.limit(directory)?.map(|_| self.used(directory)).transpose()
+    }
+
+    /// Does what the file system does not do by itself to keep the volumes in this directory within their limits.
+    fn adjust(&self, _volumes: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// The limit of a directory, in bytes.
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>>;
@@ -49,20 +60,28 @@ impl Inner {
             (Some(limits), Some(size)) => (limits, size),
         };
         let used = limits.used(directory).map_err(failed)?;
-        if used > size {
+        // A volume that exceeds its limit must not keep other settings from being applied.
+        if used > size && limits.limit(directory).map_err(failed)? != Some(size) {
             return Err(Error::invalid("size", format!("must be at least {used} bytes, the size of the content")));
         }
         limits.set_limit(directory, Some(size)).map_err(failed)
     }
 
-    /// Bytes of a volume that count towards its limit, if it has one.
-    pub(super) fn counted(&self, id: VolumeId) -> Result<Option<u64>, Error> {
-        let (Some(limits), directory) = (&self.abilities.limits, self.volume(id)) else { return Ok(None) };
-        let counted = || match limits.limit(&directory)? {
-            None => Ok(None),
-            Some(_) => limits.used(&directory).map(Some),
-        };
-        counted().map_err(|error| self.failed("measure volume", error))
+    /// Bytes that a volume holds, with those that it shares with others.
+    pub(super) fn referenced(&self, id: VolumeId) -> Result<u64, Error> {
+        let directory = self.volume(id);
+        let counted = self.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
+        let used = counted.and_then(|counted| counted.map_or_else(|| allocated(&directory), Ok));
+        used.map_err(|error| self.failed("measure volume", error))
+    }
+
+    /// See [`Limits::adjust`]. If it fails, the next call tries again.
+    pub(super) fn adjust_limits(&self) {
+        if let Some(limits) = &self.abilities.limits
+            && let Err(error) = limits.adjust(&self.base.join("instances"))
+        {
+            tracing::warn!(pool = %self.pool, %error, "cannot adjust the limits of volumes");
+        }
     }
 
     /// Gives the files in directory `to` the limit of those in `from`, even if they take more.

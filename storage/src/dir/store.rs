@@ -11,7 +11,6 @@ use basalt_runtime::{CommandRunner, spawn_blocking};
 
 use super::cancellation::Cancellation;
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
-use super::trees::allocated;
 use super::{Base, DirStore, Inner};
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
@@ -114,10 +113,7 @@ impl Volumes for DirStore {
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
         self.blocking("measure volume", move |inner| {
             inner.require(id)?;
-            match inner.counted(id)? {
-                Some(counted) => Ok(counted),
-                None => inner.measure_volume(id),
-            }
+            inner.referenced(id)
         })
         .await
     }
@@ -125,7 +121,9 @@ impl Volumes for DirStore {
     async fn space(&self) -> Result<Space, Error> {
         self.blocking("measure pool", |inner| {
             inner.remove_unused();
-            inner.abilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))
+            let space = inner.abilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))?;
+            inner.adjust_limits();
+            Ok(space)
         })
         .await
     }
@@ -268,14 +266,6 @@ impl Inner {
         disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &format!("image {fp}"))?;
         // The stamp marks the volume as complete, so its content must be on disk first.
         trees.sync_copies(temp).map_err(failed)
-    }
-
-    /// Bytes that a volume takes, also those that it shares with others if nobody counts them.
-    fn measure_volume(&self, id: VolumeId) -> Result<u64, Error> {
-        let directory = self.volume(id);
-        let own = self.abilities.trees.used(&directory);
-        let used = own.and_then(|own| own.map_or_else(|| allocated(&directory), Ok));
-        used.map_err(|error| self.failed("measure volume", error))
     }
 
     /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.

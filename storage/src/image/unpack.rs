@@ -24,7 +24,7 @@ use super::scan::{self, Data};
 use super::tarball::Member;
 use super::{ImageFiles, Job, metadata, qcow2, squashfs};
 use crate::confined::{NodeKind, Tree};
-use crate::{Error, Progress, disk};
+use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
 pub(crate) async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
@@ -326,7 +326,8 @@ pub fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
 
 /// Zeros are left as a hole; `set_len` sets the length of the file.
 pub fn write_run(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
-    if run.iter().all(|byte| *byte == 0) { Ok(()) } else { file.write_all_at(run, offset) }
+    let mut data = sparse::runs(offset, run, sparse::PAGE).filter(|(.., zeros)| !zeros);
+    data.try_for_each(|(at, run, _)| file.write_all_at(run, at))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Pools on btrfs, on loop files.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -75,6 +76,8 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     testing::conformance(&Subject { store: store.clone(), image, contents: true, quotas: true }).await;
     shifted_volumes(&store).await;
     full_volume(&store).await?;
+    subvolumes_share_the_size(&store, mount.to_str().unwrap()).await?;
+    holes_stay_holes(&store).await?;
     testing::interrupted_builds(open).await;
     let plain = open_pool(host, &pool("plain"), PoolKind::Dir, &BTreeMap::new()).await?;
     testing::transfer_between(&store, &plain).await;
@@ -86,7 +89,9 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     let (volume, other) = (id(), id());
     store.images.ensure(&fp, &files, &Progress::new()).await?;
     let root = make_files(&store, volume, Epoch(7), Origin::Image(&fp), None).await?;
-    assert!(store.volumes.usage(volume).await? < 1 << 20, "a copy shares everything");
+    std::fs::write(root.path.join("data"), noise(2 << 20, 1)).unwrap();
+    store.snapshots.take(volume, SnapshotId(uuid::Uuid::new_v4())).await?;
+    assert!(store.volumes.usage(volume).await? > 2 << 20, "what a snapshot shares counts, even without a size");
 
     // Without its file system, the pool says so; with it, nothing is lost.
     run(&["umount", mount.to_str().unwrap()]).await;
@@ -135,6 +140,70 @@ async fn full_volume(store: &Store) -> Result<(), Error> {
     store.volumes.resize(volume, Some(32 << 20), Accounting::default()).await?;
     write(1001).unwrap();
     store.snapshots.restore(volume, taken).await?;
+    store.volumes.destroy(volume).await
+}
+
+async fn subvolumes_share_the_size(store: &Store, mount: &str) -> Result<(), Error> {
+    let (volume, taken, data) = (id(), SnapshotId(uuid::Uuid::new_v4()), noise(1 << 20, 1));
+    let root = make_files(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
+    for path in ["home", "home/deep"] {
+        run(&["btrfs", "subvolume", "create", root.join(path).to_str().unwrap()]).await;
+    }
+    // Returns how many of so many MiB fit.
+    let fill = async |directory: &str, most: usize| {
+        run(&["sync", "-f", mount]).await;
+        store.volumes.space().await.unwrap();
+        (0..most).take_while(|_| std::fs::write(root.join(directory).join(id().to_string()), &data).is_ok()).count()
+    };
+    assert_eq!(fill("home", 10).await, 10);
+    assert!((1..6).contains(&fill("home/deep", 30).await));
+    assert_eq!(fill("", 30).await, 0);
+    assert!(store.volumes.usage(volume).await? > 11 << 20);
+    store.snapshots.take(volume, taken).await?;
+    store.snapshots.restore(volume, taken).await?;
+    assert_eq!(fill("home", 30).await, 0);
+    store.volumes.resize(volume, Some(24 << 20), Accounting::default()).await?;
+
+    // This makes the kernel stop counting, as the removal of a very large subvolume does.
+    let subvolume = run(&["btrfs", "inspect-internal", "rootid", root.join("home").to_str().unwrap()]).await;
+    run(&["btrfs", "qgroup", "create", "1/1", mount]).await;
+    for change in ["assign", "remove"] {
+        run(&["btrfs", "qgroup", change, "--no-rescan", &format!("0/{}", subvolume.trim()), "1/1", mount]).await;
+    }
+    fill("", 0).await;
+    run(&["btrfs", "quota", "rescan", "-W", mount]).await;
+    assert!((4..10).contains(&fill("home", 30).await));
+    store.volumes.destroy(volume).await
+}
+
+/// After a change at its beginning, the kernel sends the whole hole of a file.
+async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
+    const SIZE: u64 = 16 << 20;
+    let (volume, taken) = (id(), [(); 2].map(|()| SnapshotId(uuid::Uuid::new_v4())));
+    let path = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path.join("sparse");
+    let file = std::fs::File::create(&path).unwrap();
+    for at in [0, SIZE - 8192] {
+        file.write_all_at(&[1; 8192], at).unwrap();
+    }
+    store.snapshots.take(volume, taken[0]).await?;
+    run(&["fallocate", "-p", "-o", "4096", "-l", &SIZE.to_string(), path.to_str().unwrap()]).await;
+    store.snapshots.take(volume, taken[1]).await?;
+    let native = store.native.clone().unwrap();
+    for format in [native.clone(), native.newer().unwrap()] {
+        let to = new_files(id(), Epoch(1), None);
+        let mut build = native.build(&to, None).await?;
+        for (base, point) in [(None, taken[0]), (Some(taken[0]), taken[1])] {
+            let mut stream = Vec::new();
+            format.send(volume, (base, point), &mut stream, &Progress::new()).await?;
+            // Whether holes are left out depends on the kernel.
+            println!("{}: {} bytes", format.format(), stream.len());
+            build.receive(point, point.into(), &mut stream.as_slice(), &Progress::new()).await?;
+        }
+        let copy = build.finish().await?.root().unwrap().path.join("sparse");
+        assert!(std::fs::read(&copy).unwrap() == std::fs::read(&path).unwrap());
+        assert_eq!(copy.metadata().unwrap().blocks(), file.metadata().unwrap().blocks(), "{}", format.format());
+        store.volumes.destroy(to.id).await?;
+    }
     store.volumes.destroy(volume).await
 }
 

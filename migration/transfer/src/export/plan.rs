@@ -60,11 +60,10 @@ impl Plan {
         // The nearest state before the first one that is wanted, or else any.
         let older = taken[..first].iter().rfind(|state| is_common(state));
         let known = older.or_else(|| taken.iter().rfind(|state| is_common(state))).copied().filter(|_| !describes);
-        let native = store.native.clone().filter(|native| {
-            let is_readable = request.formats.iter().any(|format| format == native.format());
+        let native = readable(store, request).filter(|_| {
             // File systems can only go forward.
             let is_forward = places.windows(2).all(|pair| pair[0] < pair[1]) && places.iter().all(Option::is_some);
-            is_readable && is_forward && !describes && (older.is_some() || have.is_empty())
+            is_forward && !describes && (older.is_some() || have.is_empty())
         });
         let before = match known.filter(|_| native.is_none()) {
             Some((snapshot, _)) => Some(state(store, volume, Point::Snapshot(snapshot)).await?),
@@ -82,15 +81,25 @@ impl Plan {
         Ok(Plan { native, known, before, describes, states, bytes })
     }
 
-    pub(super) fn offer(&self, source: VolumeId) -> Offer {
+    pub(super) fn offer(&self, source: VolumeId, keeps: bool) -> Offer {
         let base = match (self.known, self.describes) {
             (Some((_, guid)), _) => Base::Known(guid),
             (None, true) => Base::Described,
             (None, false) => Base::Nothing,
         };
         let format = self.native.as_ref().map(|native| native.format().to_owned());
-        Offer { source, format, base, states: self.states.len() as u64, bytes: self.bytes }
+        Offer { source, format, base, states: self.states.len() as u64, bytes: self.bytes, keeps }
     }
+}
+
+/// The best native format of a pool that the receiver can read.
+pub(crate) fn readable(store: &Store, request: &Request) -> Option<Arc<dyn Native>> {
+    let native = store.native.clone()?;
+    native
+        .newer()
+        .into_iter()
+        .chain([native])
+        .find(|native| request.formats.iter().any(|format| format == native.format()))
 }
 
 /// Whether the receiver has to describe what it has: there is no state that both have. Where a snapshot is a copy, that is

@@ -4,7 +4,7 @@ mod check;
 mod describe;
 
 use basalt_model::SnapshotId;
-use basalt_storage::{Attached, Build, Built, Guid, NativeBuild, Point, Progress, delta};
+use basalt_storage::{Attached, Build, Built, Guid, NativeBuild, NewVolume, Point, Progress, delta};
 use uuid::Uuid;
 
 use super::{StreamFormat, Target};
@@ -55,6 +55,8 @@ pub(super) struct IncomingVolume<'a> {
     is_remembered: bool,
     /// Snapshots of the volume that go in the end.
     temporary: Vec<SnapshotId>,
+    /// The snapshot of the last state, if it stays for the next round of a move.
+    kept: Option<SnapshotId>,
 }
 
 impl<'a> IncomingVolume<'a> {
@@ -78,6 +80,7 @@ impl<'a> IncomingVolume<'a> {
             is_native: false,
             is_remembered: false,
             temporary: Vec::new(),
+            kept: None,
         })
     }
 
@@ -100,6 +103,7 @@ impl<'a> IncomingVolume<'a> {
             Answer::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
+        self.kept = (offer.keeps && self.is_move() && self.options.target_epoch.is_none()).then_some(request.last);
         self.is_native = offer.format.is_some();
         if !self.is_native && self.target.way == StreamFormat::Native {
             return Err(Error::Unfit);
@@ -151,14 +155,27 @@ impl<'a> IncomingVolume<'a> {
         }
     }
 
+    /// Whether the volume is being moved here: only then does it keep its id.
+    fn is_move(&self) -> bool {
+        self.options.source == self.target.to.id
+    }
+
+    /// Whether a snapshot holds the last state of a round of a move. These need no note: the last round removes them, and an
+    /// aborted move the whole volume.
+    fn is_of_round(&self, snapshot: SnapshotId) -> bool {
+        self.is_move() && !self.options.selection.snapshots.iter().any(|(_, wanted)| *wanted == snapshot)
+    }
+
     async fn request(&mut self, is_resumed: bool) -> Result<Request, Error> {
         let native = self.target.store.native.as_ref().filter(|_| self.takes_native && !is_resumed);
-        let formats: Vec<String> = native.map(|native| native.format().to_owned()).into_iter().collect();
-        let last = if formats.is_empty() { SnapshotId(Uuid::new_v4()) } else { self.temporary().await? };
+        let formats = native.into_iter().flat_map(|native| native.newer().into_iter().chain([native.clone()]));
+        let formats: Vec<String> = formats.map(|native| native.format().to_owned()).collect();
+        let last =
+            if formats.is_empty() || self.is_move() { SnapshotId(Uuid::new_v4()) } else { self.temporary().await? };
         let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
         // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
-        let is_again = self.target.refresh && *source == self.target.to.id;
-        let have = self.taken.iter().filter(|_| !is_resumed && !is_again).map(|(_, guid)| *guid).collect();
+        let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_of_round(snapshot));
+        let have = self.taken.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
         Ok(Request {
             source: *source,
             epoch: *epoch,
@@ -188,6 +205,8 @@ impl<'a> IncomingVolume<'a> {
     /// Begins to build the volume; returns what the sender needs a description of.
     async fn prepare(&mut self, offer: &Offer) -> Result<Described, Error> {
         let Target { store, to, .. } = self.target;
+        // An interrupted change in place would leave snapshots without their volume.
+        let to = &NewVolume { idle: to.idle && self.taken.is_empty() && self.kept.is_none(), ..*to };
         self.begin = match offer.base {
             Base::Nothing => None,
             Base::Described => Some(Begin::Present),
@@ -260,7 +279,7 @@ impl<'a> IncomingVolume<'a> {
                     }
                     // First: if the session is lost here, the snapshot is asked for once more.
                     section.finish().await?;
-                    if let Some(snapshot) = wanted {
+                    if let Some(snapshot) = wanted.or(self.kept) {
                         build.snapshot(snapshot, head.guid).await?;
                     }
                 }
@@ -288,12 +307,25 @@ impl<'a> IncomingVolume<'a> {
 
     /// Makes what has arrived the volume.
     pub(super) async fn finish(&mut self) -> Result<Attached, Error> {
+        let attached = self.install().await?;
+        let Target { store, to, .. } = self.target;
+        if self.is_move() && store.native.is_some() {
+            for snapshot in store.snapshots.list(to.id).await? {
+                if self.is_of_round(snapshot) && self.kept != Some(snapshot) {
+                    store.snapshots.remove(to.id, snapshot).await?;
+                }
+            }
+        }
+        Ok(attached)
+    }
+
+    async fn install(&mut self) -> Result<Attached, Error> {
         let Target { store, to, .. } = self.target;
         match std::mem::replace(&mut self.making, Making::Nothing) {
             Making::Complete(attached) => Ok(attached),
             Making::Native(build) => Ok(build.finish().await?),
             Making::Files(build) => {
-                let begin = self.begin.filter(|_| !self.is_changed && self.snapshots.is_empty());
+                let begin = self.begin.filter(|_| !self.is_changed && self.snapshots.is_empty() && self.kept.is_none());
                 if is_present(self.target, begin).await.unwrap_or(false)
                     && let Some(attached) = store.volumes.open(to.id).await?
                 {

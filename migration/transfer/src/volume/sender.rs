@@ -19,6 +19,7 @@ use basalt_storage::{Attached, Progress, Store};
 use tokio::io::DuplexStream;
 
 use super::VolumeRequest;
+use crate::export::readable;
 use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 
 /// Bytes buffered between sender and receiver.
@@ -29,6 +30,8 @@ const POLL: Duration = Duration::from_secs(60);
 const OPENING: Duration = Duration::from_secs(60);
 /// Time between two looks at that.
 const AGAIN: Duration = Duration::from_millis(100);
+/// Time between two checks whether a move has ended.
+const MOVED: Duration = Duration::from_secs(1);
 
 /// Sender of this host's volumes.
 #[derive(Debug)]
@@ -76,6 +79,13 @@ impl<'a> Record<'a> {
         }
     }
 
+    fn has_files(&self) -> bool {
+        match self {
+            Record::Root(instance) => instance.spec.kind == Kind::Container,
+            Record::Custom(volume) => volume.content == Content::Files,
+        }
+    }
+
     /// Returns the instances that may use the volume.
     fn users(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
         match self {
@@ -111,6 +121,7 @@ impl Library for VolumeSender {
         }
         if is_round(request) {
             self.track(&store, source).await.map_err(refused)?;
+            self.remove_earlier_rounds(&store, request).await.map_err(refused)?;
         }
         let (held, freeze) = match self.hold(&ask, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
@@ -121,6 +132,9 @@ impl Library for VolumeSender {
             }
             held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
         };
+        let has_files = Record::find(&view, source).is_ok_and(|record| record.has_files());
+        let has_more_rounds = is_round(request) && has_files && readable(&store, request).is_some();
+        let freeze = if has_more_rounds { Freeze::Keep(self.until_moved(&store, source)) } else { freeze };
         // Only the target of a move keeps the id.
         if request.to != request.source {
             self.stays(source).map_err(refused)?;
@@ -194,6 +208,41 @@ impl VolumeSender {
         let held = self.hold(&ask, false).await?;
         self.stays(id)?;
         Ok((epoch, store, held))
+    }
+
+    /// Returns the id for the snapshot of a round, which is removed when the move has ended. The caller has locked the volume.
+    fn until_moved(&self, store: &Store, volume: VolumeId) -> SnapshotId {
+        let (snapshot, shutdown) = (SnapshotId(uuid::Uuid::new_v4()), self.supervisor.shutdown().clone());
+        let (cluster, pools, scratch, store) =
+            (self.cluster.clone(), self.pools.clone(), self.scratch(), store.clone());
+        self.supervisor.spawn("snapshot of a round", OnExit::Log, async move {
+            loop {
+                tokio::select! {
+                    // The next run finds its note.
+                    () = shutdown.cancelled() => return,
+                    () = tokio::time::sleep(MOVED) => {}
+                }
+                // Waiting for the lock would keep the guest from starting.
+                if mover(&cluster.view(), volume).is_none()
+                    && let Some(_held) = pools.lock(volume).try_snapshot()
+                {
+                    return scratch.remove(volume, snapshot, &[store], true).await;
+                }
+            }
+        });
+        snapshot
+    }
+
+    /// Removes the snapshots of rounds that the target no longer has: they hold all that the guest has overwritten since.
+    async fn remove_earlier_rounds(&self, store: &Store, request: &Request) -> Result<(), StepError> {
+        let Some(_held) = self.pools.lock(request.source).try_write() else { return Ok(()) };
+        for (snapshot, guid) in store.snapshots.guids(request.source).await? {
+            if !request.have.contains(&guid) {
+                // This leaves all that no transfer has noted.
+                self.scratch().remove(request.source, snapshot, std::slice::from_ref(store), false).await;
+            }
+        }
+        Ok(())
     }
 
     /// Starts tracking a running VM's changes to a disk, which is copied next for its migration.

@@ -16,7 +16,6 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use basalt_storage::Attached;
@@ -34,8 +33,6 @@ use super::layout::Subject;
 
 /// What the names begin with that mean nothing here. New files have such names, too, until they get their own.
 const ASIDE: &str = "stream.";
-/// A part of a file that is copied at once.
-const PIECE: usize = 256 << 10;
 
 /// Follows one stream.
 pub(super) struct Player<'a> {
@@ -157,10 +154,8 @@ impl<'a> Player<'a> {
         let path = command.value(A::Path)?;
         let tree = self.tree;
         match command.kind {
-            K::Write => {
-                let (at, data) = (command.number(A::Offset)?, command.value(A::Data)?);
-                self.file(path)?.write_all_at(data, at)
-            }
+            K::Write => apply::write(self.file(path)?, *command),
+            K::Allocate => apply::punch(self.file(path)?, *command),
             K::Clone => self.clone_range(command, me),
             K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),
             K::File => tree.create(self.new_entry(path)?, 0o600).map(drop),
@@ -234,20 +229,7 @@ impl<'a> Player<'a> {
                 return Err(bad("needs a file that has changed since: export it again without --optimized-storage"));
             }
         }
-        let (mut at, mut to) = (command.number(A::CloneOffset)?, command.number(A::Offset)?);
-        let mut left = command.number(A::CloneLength)?;
-        let file = self.file(command.value(A::Path)?)?;
-        let mut piece = vec![0; PIECE];
-        while left > 0 {
-            let want = PIECE.min(usize::try_from(left).unwrap_or(PIECE));
-            let got = from.read_at(&mut piece[..want], at)?;
-            if got == 0 {
-                return Err(bad("copies more than the source contains"));
-            }
-            file.write_all_at(&piece[..got], to)?;
-            (at, to, left) = (at + got as u64, to + got as u64, left - got as u64);
-        }
-        Ok(())
+        apply::share(&from, self.file(command.value(A::Path)?)?, *command)
     }
 }
 

@@ -24,11 +24,13 @@ pub enum Kind {
     Owner,
     Times,
     End,
+    /// Since version 2.
+    Allocate = 22,
 }
 
 impl Kind {
-    /// All that have an effect, in the order of their numbers, which begin with 1.
-    pub(super) const ALL: [Kind; 21] = [
+    /// All that have an effect. Their numbers in a stream are one higher.
+    pub(super) const ALL: [Kind; 22] = [
         Kind::Subvolume,
         Kind::Snapshot,
         Kind::File,
@@ -50,6 +52,7 @@ impl Kind {
         Kind::Owner,
         Kind::Times,
         Kind::End,
+        Kind::Allocate,
     ];
 }
 
@@ -76,4 +79,5 @@ pub enum Attribute {
     ClonePath = 22,
     CloneOffset = 23,
     CloneLength = 24,
+    AllocateMode = 25,
 }

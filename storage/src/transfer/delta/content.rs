@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::known::{Description, Sum};
 use crate::copy::next_data;
+use crate::sparse::{PAGE, is_zero, runs};
 use crate::transfer::block::Writer;
 use crate::transfer::record::Run;
 
@@ -65,10 +66,6 @@ impl Earlier<'_> {
 fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64>> {
     let next = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE as u64));
     Ok(next.filter(|start| *start < size))
-}
-
-pub(super) fn is_zero(piece: &[u8]) -> bool {
-    piece.iter().all(|byte| *byte == 0)
 }
 
 /// Reads a piece. What lies beyond the end of the file is zeros, or with `whole` an error.
@@ -146,11 +143,16 @@ impl<'a> Differences<'a> {
     }
 
     fn put(&self, run: Run, out: &mut Writer) -> io::Result<()> {
-        if is_zero(&self.piece) {
-            return Run::hole(run.offset, run.length).write(out);
+        for (offset, bytes, zeros) in runs(run.offset, &self.piece, 16 * PAGE) {
+            let length = bytes.len() as u64;
+            if zeros {
+                Run::hole(offset, length).write(out)?;
+            } else {
+                Run { offset, length }.write(out)?;
+                out.put(bytes)?;
+            }
         }
-        run.write(out)?;
-        out.put(&self.piece)
+        Ok(())
     }
 
     fn next(&mut self) -> io::Result<Found> {

@@ -8,12 +8,13 @@ use std::path::Path;
 use basalt_runtime::ignore_missing;
 
 use super::State;
-use super::content::{PIECE, is_zero, read, sum};
+use super::content::{PIECE, read, sum};
 use super::kept::Kept;
 use super::known::{Version, attributes, is_apart};
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
+use crate::sparse::is_zero;
 use crate::transfer::CHECKSUMS;
 use crate::transfer::block::Writer;
 use crate::transfer::pack::{Packer, describe as describe_entry};

@@ -2,22 +2,15 @@
 
 use std::fs::File;
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 
-use rustix::fs::{self, Advice, FallocateFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
-use rustix::io::Errno;
+use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::Unpacker;
 use crate::Error;
+use crate::sparse::{self, PAGE};
 use crate::transfer::block::{Reader, bad};
 use crate::transfer::record::{Meta, Part, Run};
-
-/// Runs of this many zeros become holes.
-const HOLE: usize = 64 << 10;
-/// Large files go to the disk in stretches of this many bytes.
-const STRETCH: u64 = 8 << 20;
 
 /// A file that is being written.
 #[derive(Clone, Copy)]
@@ -67,7 +60,7 @@ impl Unpacker<'_> {
             }
             let end = self.stream_context(run.end(at..target.size))?;
             if part == Part::Hole {
-                self.entry_context(name, clear(target.file, run))?;
+                self.entry_context(name, sparse::punch(target.file, run.offset, run.length))?;
             } else {
                 self.data(name, (target, run), input)?;
             }
@@ -76,11 +69,12 @@ impl Unpacker<'_> {
     }
 
     fn data(&self, name: &[u8], (target, run): (Target<'_>, Run), input: &mut Reader) -> Result<(), Error> {
+        // A device waits for each hole, and has larger blocks.
+        let grain = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE } else { PAGE };
         let mut to = run.offset;
         let mut failed = None;
         let read = input.run(run.length, &mut |part| {
-            let written = write(target, to, part);
-            write_behind(target.file, to, to + part.len() as u64);
+            let written = write(target, to, part, grain);
             to += part.len() as u64;
             self.progress.add(part.len() as u64);
             written.map_err(|error| {
@@ -96,50 +90,10 @@ impl Unpacker<'_> {
 }
 
 /// Writes a part of a file, in which zeros become holes.
-fn write(target: Target<'_>, at: u64, part: &[u8]) -> io::Result<()> {
-    let mut start = 0;
-    while start < part.len() {
-        let hole = |at: usize| part[at..].iter().take(HOLE).all(|byte| *byte == 0);
-        let mut end = start;
-        while end < part.len() && !hole(end) {
-            end = (end + HOLE).min(part.len());
-        }
-        target.file.write_all_at(&part[start..end], at + start as u64)?;
-        start = end;
-        while end < part.len() && hole(end) {
-            end = (end + HOLE).min(part.len());
-        }
-        if end > start && !target.is_new {
-            clear(target.file, Run { offset: at + start as u64, length: (end - start) as u64 })?;
-        }
-        start = end;
-    }
-    Ok(())
-}
-
-/// Has the disk begin with the stretch of a file that a write from `start` to `end` has completed, if any. It then works
-/// while the rest arrives, and the sync at the end has little to wait for.
-fn write_behind(file: &File, start: u64, end: u64) {
-    let stretch = start / STRETCH;
-    if end / STRETCH > stretch {
-        // Starts to write the pages, without waiting. Only advice: the sync reports what fails.
-        let _ = fs::fadvise(file, stretch * STRETCH, NonZeroU64::new(STRETCH), Advice::DontNeed);
-    }
-}
-
-/// Makes a part of a file a hole, or zeros where that is not possible.
-fn clear(file: &File, run: Run) -> io::Result<()> {
-    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    match fs::fallocate(file, punch, run.offset, run.length) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {}
-        done => return Ok(done?),
-    }
-    let (mut at, end) = (run.offset, run.offset + run.length);
-    while at < end {
-        let zeros = [0; 4096];
-        let length = zeros.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        file.write_all_at(&zeros[..length], at)?;
-        at += length as u64;
-    }
-    Ok(())
+fn write(target: Target<'_>, at: u64, part: &[u8], grain: usize) -> io::Result<()> {
+    sparse::runs(at, part, grain).try_for_each(|(at, run, zeros)| match zeros {
+        true if target.is_new => Ok(()),
+        true => sparse::punch(target.file, at, run.len() as u64),
+        false => sparse::write_data(target.file, at, run),
+    })
 }

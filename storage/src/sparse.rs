@@ -1,0 +1,76 @@
+//! Writes files so that zeros take no space. Blocks.
+
+use std::fs::File;
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt;
+
+use rustix::fs::{self, Advice, FallocateFlags, SeekFrom};
+use rustix::io::Errno;
+
+/// The smallest hole in a file.
+pub(crate) const PAGE: usize = 4096;
+/// Large files go to the disk in stretches of this many bytes.
+const STRETCH: u64 = 8 << 20;
+static ZEROS: [u8; 16 * PAGE] = [0; 16 * PAGE];
+
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
+}
+
+/// Splits data for offset `at` into runs, at multiples of `grain` in the file. Returns the offset of each, its bytes, and
+/// whether these are zeros.
+pub(crate) fn runs(mut at: u64, mut data: &[u8], grain: usize) -> impl Iterator<Item = (u64, &[u8], bool)> {
+    std::iter::from_fn(move || {
+        let (first, rest) = data.split_at(data.len().min(grain - (at % grain as u64) as usize));
+        let zeros = is_zero(first);
+        let more: usize = rest.chunks(grain).take_while(|part| is_zero(part) == zeros).map(<[u8]>::len).sum();
+        let (start, (run, rest)) = (at, data.split_at(first.len() + more));
+        (at, data) = (at.saturating_add(run.len() as u64), rest);
+        (!run.is_empty()).then_some((start, run, zeros))
+    })
+}
+
+/// Writes data, and starts the writeback of a stretch that this completes. The disk then works while the rest arrives, and
+/// the final sync has little to wait for.
+pub(crate) fn write_data(file: &File, at: u64, data: &[u8]) -> io::Result<()> {
+    file.write_all_at(data, at)?;
+    let stretch = at / STRETCH;
+    if (at + data.len() as u64) / STRETCH > stretch {
+        // Only advice: the sync reports what fails.
+        let _ = fs::fadvise(file, stretch * STRETCH, NonZeroU64::new(STRETCH), Advice::DontNeed);
+    }
+    Ok(())
+}
+
+/// Makes a part of a file or device a hole, or zeros where that is not possible. The size stays the same.
+pub(crate) fn punch(file: &File, mut at: u64, length: u64) -> io::Result<()> {
+    let end = at.saturating_add(length).min(fs::seek(file, SeekFrom::End(0))?);
+    // Punching waits for the disk on some file systems, even where there is a hole already.
+    let next = fs::seek(file, SeekFrom::Data(at));
+    if at >= end || next == Err(Errno::NXIO) || next.is_ok_and(|data| data >= end) {
+        return Ok(());
+    }
+    match fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, at, end - at) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {}
+        done => return Ok(done?),
+    }
+    while at < end {
+        let length = ZEROS.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
+        file.write_all_at(&ZEROS[..length], at)?;
+        at += length as u64;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_end_at_the_blocks_of_the_file() {
+        let data = [0, 0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0];
+        let found: Vec<_> = runs(2, &data, 4).map(|(at, run, zeros)| (at, run.len(), zeros)).collect();
+        assert_eq!(found, [(2, 2, true), (4, 8, false), (12, 5, true)]);
+    }
+}
