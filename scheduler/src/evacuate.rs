@@ -8,6 +8,7 @@ mod action;
 mod batch;
 mod capacity;
 pub(crate) mod forecast;
+mod group;
 mod next;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
@@ -98,7 +99,7 @@ impl Planner<'_> {
                 Some(self.depart(instance, evacuation, self.destination(instance, from)))
             }
             Stage::Leaving { from, moves } => match self.down(instance) {
-                Down::Yes if moves => Some(self.depart(instance, evacuation, self.destination(instance, from))),
+                Down::Yes if moves => self.depart_stopped(instance, evacuation, from),
                 Down::Yes => Some(self.rest(instance, evacuation, None)),
                 other => self.wait(instance, evacuation, other),
             },
@@ -114,7 +115,7 @@ impl Planner<'_> {
                 Some(self.depart(instance, evacuation, Some(evacuation.origin)))
             }
             Stage::Returning => match self.down(instance) {
-                Down::Yes => Some(self.depart(instance, evacuation, Some(evacuation.origin))),
+                Down::Yes => self.depart_stopped(instance, evacuation, evacuation.origin),
                 other => self.wait(instance, evacuation, other),
             },
             // Its owner was lost before it started there. It starts when its owner is back.

@@ -26,6 +26,7 @@ mod capacity;
 pub mod evacuate;
 pub mod explain;
 pub mod filter;
+mod group;
 mod layers;
 mod ledger;
 pub mod place;

@@ -4,6 +4,8 @@
 //! A copy stays where it is for as long as it can, because another one begins with all data. One on a member that is
 //! offline is replaced after a while, if there is a place for another one.
 //!
+//! Instances that share storage volumes get the same members, because only one that has all of them can take over.
+//!
 //! While an instance's owner is offline, its copies are left unchanged: no new one could be created, and each may be
 //! the last.
 
@@ -44,7 +46,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         let concerns = targets > 0 || view.standbys.contains_key(&instance.id);
         (concerns && instance.made() && instance.run.intent != Intent::Deleted).then_some((node, targets))
     };
-    let all: Vec<_> = view.instances.values().filter_map(|i| Some((i, wanted(i)?))).collect();
+    let mut all: Vec<_> = view.instances.values().filter_map(|i| Some((i, wanted(i)?))).collect();
     if all.is_empty() {
         return Vec::new();
     }
@@ -53,16 +55,28 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         *copies.entry(*node).or_default() += 1;
     }
     let mut planner = Planner { board: Board::new(view, liveness, &[]), copies, now };
+    // An instance that joins a group follows those that have copies.
+    all.sort_by_key(|(instance, _)| !view.standbys.contains_key(&instance.id));
+    let mut groups: BTreeMap<InstanceId, Vec<NodeId>> = BTreeMap::new();
     let plans = all.into_iter().map(|(instance, (owner, targets))| {
-        let request = Request {
+        let group = view.group_of(instance);
+        let mut request = Request {
             target: away(&instance.target),
             not: Some(owner),
-            // It does not run there, and its storage volumes stay on the owner.
+            // It does not run there.
             memory: None,
-            volumes: BTreeSet::new(),
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
-        planner.plan(instance.id, owner, targets, &request)
+        if group.volumes.is_empty() {
+            // Below level 10, they stay on the owner.
+            request.volumes.clear();
+        }
+        let shared = groups.entry(group.first().id).or_default();
+        let plan = planner.plan((instance.id, owner), targets, &request.with_volumes(&group.volumes), shared);
+        if shared.is_empty() {
+            shared.extend(&plan.nodes);
+        }
+        plan
     });
     plans.filter(|plan| plan.refused.is_some() || !plan.nodes.iter().copied().eq(view.standbys_of(plan.id))).collect()
 }
@@ -75,10 +89,22 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn plan(&mut self, id: InstanceId, owner: NodeId, targets: usize, request: &Request) -> Standbys {
+    /// Prefers the `shared` members, which keep copies of others in the group.
+    fn plan(
+        &mut self,
+        (id, owner): (InstanceId, NodeId),
+        targets: usize,
+        request: &Request,
+        shared: &[NodeId],
+    ) -> Standbys {
         let (mut there, lost): (Vec<_>, Vec<_>) =
             self.board.view.standbys_of(id).partition(|node| self.is_there(*node));
-        there.sort_by_key(|node| self.domain(*node) == self.domain(owner));
+        for seat in self.board.seats.iter().filter(|seat| shared.contains(&seat.member.id)) {
+            if !there.contains(&seat.member.id) && filter::check(self.board.view, seat, request).is_ok() {
+                there.push(seat.member.id);
+            }
+        }
+        there.sort_by_key(|node| (!shared.contains(node), self.domain(*node) == self.domain(owner), *node));
         let mut nodes: BTreeSet<NodeId> = there.into_iter().take(targets).collect();
         while nodes.len() < targets {
             let Some(node) = self.best(owner, &nodes, request) else { break };

@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::BOOT_AUTOSTART_PRIORITY;
+use basalt_model::level::LEVEL_10;
 use basalt_model::port::Liveness;
+use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
 use crate::capacity::Board;
 use crate::evacuate::away;
 use crate::layers::Profiles;
 use crate::score::Score;
-use crate::{Request, filter};
+use crate::{Request, filter, group};
 
 /// Copies whose ages differ by less than so many seconds are as good as each other.
 const SIMILAR: u64 = 30;
@@ -28,11 +30,39 @@ pub fn successors(
 ) -> Vec<(InstanceId, Result<NodeId, String>)> {
     let (ids, requests) = requests(view, lost);
     let mut board = Board::new(view, liveness, &requests);
+    let mut groups = BTreeMap::new();
     let choose = |(id, request): (InstanceId, Request)| {
+        let group = view.instances.get(&id).map(|instance| view.group_of(instance));
+        if let Some(why) = group.as_ref().and_then(|group| view.cannot_copy(group)) {
+            return (id, Err(why));
+        }
+        if let Some(group) = group.filter(InstanceGroup::is_shared) {
+            let chosen = groups.entry(group.first().id).or_insert_with(|| of_group(&mut board, &group, copies));
+            return (id, chosen.clone());
+        }
         let kept = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
         (id, successor(&mut board, &request, kept))
     };
     ids.into_iter().zip(requests).map(choose).collect()
+}
+
+/// Returns the member that takes over all instances of a group, the stopped ones included.
+fn of_group(
+    board: &mut Board<'_>,
+    group: &InstanceGroup<'_>,
+    copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+) -> Result<NodeId, String> {
+    let age = |node: NodeId| {
+        group.instances.iter().try_fold(0, |oldest: u64, instance| {
+            let (_, age) = copies.get(&instance.id)?.iter().find(|(keeper, _)| *keeper == node)?;
+            Some(oldest.max(age / SIMILAR))
+        })
+    };
+    let (_, requests) = requests(board.view, &group.instances);
+    group::book(board, &requests, age).map_err(|reasons| match reasons.is_empty() {
+        true => "no member that is online has copies of all instances that share its storage volumes".to_owned(),
+        false => reasons.join("; "),
+    })
 }
 
 /// Returns what the instances need, in the order in which they are taken over.
@@ -48,7 +78,8 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
             disk: None,
             ..Request::from_layers(view, instance, &layers)
         };
-        (Reverse(priority), instance.id, request)
+        let copied = if view.feature_level >= LEVEL_10 { view.volumes_of(instance) } else { Vec::new() };
+        (Reverse(priority), instance.id, request.with_volumes(&copied))
     };
     let mut requests: Vec<_> = lost.iter().map(request).collect();
     requests.sort_by_key(|(priority, id, _)| (*priority, *id));

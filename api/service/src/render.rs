@@ -128,7 +128,11 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
     wire::Full {
         instance: self::instance(view, instance, live.is_some()),
         backups: backups(view, instance.id),
-        state: State { standby_age, ..state(status(view, instance, live.is_some()), live) },
+        state: State {
+            standby_age,
+            standby_warnings: view.standby_warnings(instance),
+            ..state(status(view, instance, live.is_some()), live)
+        },
         snapshots: snapshots(view, instance),
     }
 }

@@ -37,6 +37,9 @@ pub struct State {
     /// Seconds since the newest standby copy, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_age: Option<u64>,
+    /// What the standby copies do not protect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standby_warnings: Vec<String>,
 }
 
 impl Default for State {
@@ -53,6 +56,7 @@ impl Default for State {
             started_at: zero_time(),
             os_info: None,
             standby_age: None,
+            standby_warnings: Vec::new(),
         }
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn outdated(state: &mut ClusterState) {
         volumes: Table::default(),
         volume_names: Table::default(),
         volume_moves: Table::default(),
+        abandoned_volumes: Table::default(),
         volume_snapshots: Table::default(),
         backups: Table::default(),
         series: Table::default(),

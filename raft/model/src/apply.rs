@@ -13,6 +13,7 @@ mod create;
 mod evacuation;
 mod evacuation_mark;
 mod failover;
+mod group_move;
 mod identity;
 mod image;
 mod instance;

@@ -16,7 +16,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::{Instance, Intent};
-use crate::{ClusterState, NodeId, Timestamp, keys};
+use crate::level::LEVEL_10;
+use crate::volume::Content;
+use crate::{ClusterState, Epoch, InstanceId, NodeId, Timestamp, VolumeId, keys};
 
 /// Identifies the decisions of one leader. It begins a new round whenever the outcome of a decision is unknown, so that
 /// decisions still in transit are refused.
@@ -76,8 +78,78 @@ impl ClusterState {
         if self.standbys_of(instance.id).next().is_none() {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
-        let (device, disk) = self.volume_disks(&instance.project, &instance.spec).into_iter().next()?;
-        Some(format!("storage volume {} (device {device}) is not copied", disk.volume))
+        self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance))
+    }
+
+    /// Says what in the configuration of its group keeps an instance from failing over.
+    fn failover_obstacle(&self, instance: &Instance) -> Option<String> {
+        if self.feature_level < LEVEL_10 {
+            let (device, disk) = self.volume_disks(&instance.project, &instance.spec).into_iter().next()?;
+            let volume = disk.volume;
+            return Some(format!(
+                "storage volume {volume} (device {device}) is not copied until all members are upgraded"
+            ));
+        }
+        let group = self.group_of(instance);
+        let lacks = |other: &&Instance| {
+            let key = if !self.wants_copies(other) {
+                "replication.targets"
+            } else if self.wants_failover(instance) && !self.wants_failover(other) {
+                "replication.failover"
+            } else {
+                return None;
+            };
+            // A tenant must not learn the names in other projects.
+            let is_known = other.project == instance.project;
+            let other = if is_known { format!("instance {}", other.name) } else { "another project's instance".into() };
+            Some(format!("it shares a storage volume with {other}: set {key} there, too"))
+        };
+        let mut others = group.instances.iter().filter(|other| other.id != instance.id);
+        self.cannot_copy(&group).or_else(|| others.find_map(lacks))
+    }
+
+    /// Says why none of the members with a copy of an instance could take its group.
+    fn keeper_obstacle(&self, instance: &Instance) -> Option<String> {
+        let group = self.group_of(instance);
+        let obstacle = |node: NodeId| {
+            if group.instances.iter().all(|other| self.is_keeper(node, other.id)) {
+                group.volumes.iter().find_map(|volume| self.name_conflict(node, volume))
+            } else {
+                Some("no member keeps copies of all instances that share its storage volumes".to_owned())
+            }
+        };
+        self.standbys_of(instance.id).map(obstacle).collect::<Option<Vec<_>>>()?.pop()
+    }
+
+    /// Returns what the standby copies of an instance do not protect, if its configuration asks for any.
+    pub fn standby_warnings(&self, instance: &Instance) -> Vec<String> {
+        if !self.wants_copies(instance) {
+            return Vec::new();
+        }
+        if let Some(why) = self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance)) {
+            return vec![format!("the instance cannot fail over: {why}")];
+        }
+        let group = self.group_of(instance);
+        let changes = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
+        let pool = group.ids().filter(changes).find_map(|id| self.dir_pool_of(id)).filter(|_| group.needs_one_moment());
+        let mixed = pool.map(|pool| {
+            format!("standby copies of files in dir pool {pool} are not from one moment: use a zfs or btrfs pool")
+        });
+        let local = self.bound_device(&instance.project, &instance.spec);
+        let local = local.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
+        mixed.into_iter().chain(local).collect()
+    }
+
+    fn wants_copies(&self, instance: &Instance) -> bool {
+        let key = keys::instance::REPLICATION_TARGETS;
+        key.read(self.config_value(&instance.project, &instance.spec, key.name())) > 0
+    }
+
+    /// Whether a root or storage volume was lost with its owner under this epoch. That owner may have data which the standby
+    /// copy lacked.
+    pub fn was_abandoned(&self, id: VolumeId, epoch: Epoch) -> bool {
+        let root = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.pending.abandoned);
+        root.or_else(|| self.abandoned_volumes.get(&id)).is_some_and(|epochs| epochs.contains(&epoch))
     }
 
     /// Whether the expanded configuration asks for other members to take over the instance.

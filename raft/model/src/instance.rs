@@ -314,6 +314,9 @@ pub struct PendingWork {
     /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub abandoned: BTreeSet<Epoch>,
+    /// Level 10: the other instances of its group, while they are moved together.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub moves_with: BTreeSet<InstanceId>,
 }
 
 impl PendingWork {

@@ -1,4 +1,4 @@
-//! Standby copies: the members that keep a copy of an instance's root volume, and which volume that is there.
+//! Standby copies: the members that keep a copy of an instance with its storage volumes, and which volumes those are.
 //!
 //! ```text
 //!  leader --SetStandbys--> state.standbys --> each of these members fetches what has changed, again and again
@@ -7,6 +7,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::instance::{Instance, Kind};
+use crate::volume::{Content, InstanceGroup};
 use crate::{ClusterState, InstanceId, NodeId, PoolName, VolumeId};
 
 impl ClusterState {
@@ -21,15 +23,54 @@ impl ClusterState {
         self.standbys.iter().filter_map(kept)
     }
 
-    /// Whether a member must keep this volume in this pool, as a copy of an instance. While the instance's owner is
-    /// offline, that applies to any copy: it may be the last one, even if another member has since been assigned to
-    /// make one.
+    /// Returns what a member copies in one round with an instance: as much of its group as that member keeps.
+    pub fn copied_group<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
+        let group = self.group_among(instance, |other| self.is_keeper(node, other.id));
+        if self.cannot_copy(&group).is_some() { InstanceGroup::alone(instance) } else { group }
+    }
+
+    /// Whether a member is assigned a copy of an instance.
+    pub fn is_keeper(&self, node: NodeId, id: InstanceId) -> bool {
+        self.standbys_of(id).any(|keeper| keeper == node)
+    }
+
+    /// Whether a member is assigned a copy of a root volume or a storage volume.
+    pub fn is_copied_to(&self, node: NodeId, id: VolumeId) -> bool {
+        let Some(volume) = self.volumes.get(&id) else { return self.is_keeper(node, InstanceId(id.0)) };
+        let mut users = self.instances_with(volume).filter(|user| self.is_keeper(node, user.id));
+        users.any(|user| self.copied_group(node, user).volumes.iter().any(|copied| copied.id == id))
+    }
+
+    /// Returns the owner of a root volume or a storage volume.
+    pub fn volume_owner(&self, id: VolumeId) -> Option<NodeId> {
+        let root = || Some(self.instances.get(&InstanceId(id.0))?.placement.owner()?.0);
+        self.volumes.get(&id).map(|volume| volume.owner).or_else(root)
+    }
+
+    /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline, that
+    /// applies to any copy: it may be the last one, even if another member has since been assigned to make one.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         let id = volume.original(node);
-        let owner = self.instances.get(&id).and_then(|instance| instance.placement.owner());
-        let is_needed = owner.is_some_and(|(owner, _)| !self.online(owner));
-        let is_chosen =
-            || self.standbys_of(id).any(|holder| holder == node) && self.pool_of(id.into()).as_ref() == Some(pool);
+        let is_needed = self.volume_owner(id).is_some_and(|owner| !self.online(owner));
+        let is_chosen = || self.is_copied_to(node, id) && self.pool_of(id).as_ref() == Some(pool);
         volume.is_standby() && (is_needed || is_chosen())
+    }
+
+    /// Says why the storage volumes of a group get no copies: its VMs would be paused for a full copy in each round.
+    pub fn cannot_copy(&self, group: &InstanceGroup<'_>) -> Option<String> {
+        if !group.needs_one_moment() {
+            return None;
+        }
+        let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+        let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
+        let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.dir_pool_of(id))?;
+        Some(format!(
+            "storage volumes are not copied with a VM disk in dir pool {pool}: move that to a zfs or btrfs pool"
+        ))
+    }
+
+    /// Returns the pool of a volume if that takes no snapshots at one moment.
+    pub(crate) fn dir_pool_of(&self, id: VolumeId) -> Option<PoolName> {
+        self.pool_of(id).filter(|name| self.pools.get(name).is_some_and(|pool| !pool.kind.copies_at_once()))
     }
 }

@@ -108,6 +108,9 @@ pub struct ClusterState {
     /// after an abort, so that the epoch is not reused: see [`ClusterState::moving_with`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
+    /// Level 10: epochs under which storage volumes were lost with former owners: see [`ClusterState::was_abandoned`].
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub abandoned_volumes: Table<VolumeId, BTreeSet<Epoch>>,
     /// Keyed by volume first, like `snapshots`.
     pub volume_snapshots: Table<(VolumeId, SnapshotId), VolumeSnapshot>,
     /// Keyed by volume first, like `snapshots`.

@@ -14,12 +14,14 @@
 
 mod attached_move;
 mod find;
+mod group;
 mod report;
 
 use serde::{Deserialize, Serialize};
 
 pub use find::FEATURE;
 pub(crate) use find::has;
+pub use group::InstanceGroup;
 pub use report::Report;
 
 use crate::instance::Config;

@@ -4,6 +4,7 @@
 
 mod backup_targets;
 mod backups;
+mod failover;
 mod moves;
 mod world;
 

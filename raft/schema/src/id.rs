@@ -88,14 +88,14 @@ uuid_id!(
 const MARK: u128 = 1 << 79;
 
 impl VolumeId {
-    /// Returns the volume in which a member keeps its copy of an instance. It is another one on each member.
-    pub fn standby(instance: InstanceId, node: NodeId) -> Self {
-        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ MARK ^ u128::from(node.0)))
+    /// Returns the volume in which a member keeps its copy of a root or storage volume. It is another one on each member.
+    pub fn standby(volume: impl Into<VolumeId>, node: NodeId) -> Self {
+        VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ MARK ^ u128::from(node.0)))
     }
 
-    /// Returns the storage volume that keeps an instance's data from a lost owner.
-    pub fn abandoned(instance: InstanceId, epoch: Epoch) -> Self {
-        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ u128::from(epoch.0) << 16))
+    /// Returns the storage volume that keeps a volume's data from a lost owner.
+    pub fn abandoned(volume: impl Into<VolumeId>, epoch: Epoch) -> Self {
+        VolumeId(Uuid::from_u128(volume.into().0.as_u128() ^ u128::from(epoch.0) << 16))
     }
 
     /// Whether the volume is a standby copy.
@@ -103,9 +103,9 @@ impl VolumeId {
         self.0.as_u128() & MARK != 0
     }
 
-    /// Returns the instance that this volume is a copy of, if `node` keeps it.
-    pub fn original(self, node: NodeId) -> InstanceId {
-        InstanceId(Uuid::from_u128(self.0.as_u128() ^ MARK ^ u128::from(node.0)))
+    /// Returns the volume that this one is a copy of, if `node` keeps it.
+    pub fn original(self, node: NodeId) -> VolumeId {
+        VolumeId(Uuid::from_u128(self.0.as_u128() ^ MARK ^ u128::from(node.0)))
     }
 }
 

@@ -4,7 +4,7 @@ use basalt_model::evacuation::Mode;
 use basalt_model::instance::Instance;
 use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
-use basalt_model::{ClusterState, keys};
+use basalt_model::{ClusterState, NodeId, keys};
 
 use crate::Request;
 
@@ -35,6 +35,14 @@ pub(super) fn action<T>(
         return stays(false, None);
     }
     let key = keys::instance::CLUSTER_EVACUATE;
+    let is_staying = |other: &&Instance| {
+        let own = key.read(view.config_value(&other.project, &other.spec, key.name()));
+        !other.made() || mode == Mode::Own && matches!(own, "stop" | "force-stop")
+    };
+    let destination = || match view.group_of(instance).instances.into_iter().find(is_staying) {
+        Some(other) => Err(format!("it shares a storage volume with instance {}, which stays", other.name)),
+        None => destination(),
+    };
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
         (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
         (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
@@ -52,7 +60,7 @@ pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Requ
         return Err(format!("its device {name} exists only on this member"));
     }
     let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
-    if let Some(why) = view.cannot_move(instance, &carried, None) {
+    if let Some(why) = view.cannot_move(instance, &carried, None).filter(|_| !view.group_of(instance).is_shared()) {
         return Err(why);
     }
     let not = instance.placement.owner().map(|(node, _)| node);
@@ -71,5 +79,21 @@ pub(crate) fn away(target: &Target) -> Target {
 
 /// Whether the guest runs on while the instance is moved.
 pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
-    view.feature_level >= LEVEL_9 && instance.can_move_live()
+    view.feature_level >= LEVEL_9 && instance.can_move_live() && !view.group_of(instance).is_shared()
+}
+
+/// Says why the storage volumes of an instance keep it from returning to `origin`.
+pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
+    let group = view.group_of(instance);
+    if !group.is_shared() {
+        return view.cannot_move(instance, &view.volumes_of(instance), Some(origin));
+    }
+    let stays = |other: &&&Instance| other.pending.evacuation.as_ref().is_none_or(|own| own.origin != origin);
+    match group.instances.iter().find(stays) {
+        Some(other) => Some(format!(
+            "it shares a storage volume with instance {}, which belongs to another member: detach it there",
+            other.name
+        )),
+        None => group.volumes.iter().find_map(|volume| view.name_conflict(origin, volume)),
+    }
 }

@@ -1,5 +1,7 @@
 //! Begins to move or stop the instances that an order concerns: some at a time, as `cluster.evacuation_parallelism` says.
 
+use std::collections::BTreeSet;
+
 use basalt_model::command::MemberCommand;
 use basalt_model::evacuation::{Evacuation, Mode, Order, Stage, Task};
 use basalt_model::instance::{Instance, Intent, Placement};
@@ -7,7 +9,7 @@ use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
 use basalt_model::member::Member;
 use basalt_model::{Command, NodeId, Timestamp};
 
-use super::action::{Action, action, runs_on};
+use super::action::{Action, action, cannot_return, runs_on};
 use super::capacity::Capacities;
 use super::next::{Next, empty, fill};
 use super::{Planner, command, runs};
@@ -30,7 +32,11 @@ impl Planner<'_> {
         if under_way.is_empty() && waiting.is_empty() {
             return vec![Command::Member(MemberCommand::OrderDone { id: member.id, at: order.at })];
         }
-        waiting.truncate(EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(under_way.len()));
+        let free = EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(under_way.len());
+        // The instances of a group wait for each other, so the limit must not separate them.
+        let due = waiting.iter().take(free).chain(&under_way).flat_map(|i| self.view.group_of(i).instances);
+        let due: BTreeSet<_> = due.map(|instance| instance.id).collect();
+        waiting.retain(|instance| due.contains(&instance.id));
         if waiting.is_empty() || !self.view.online(member.id) {
             // While the member is offline, every move from or to it would fail.
             return Vec::new();
@@ -58,7 +64,7 @@ impl Planner<'_> {
         let (mut capacities, requests) = Capacities::new(self.view, self.liveness, &all);
         let ways = all.iter().zip(requests).map(|(instance, request)| {
             let chosen = self.destinations.of(member.id, instance.id);
-            action(self.view, instance, mode, || capacities.find(&request?, chosen))
+            action(self.view, instance, mode, || capacities.find((*instance, &request?), chosen))
         });
         let ways: Vec<Action<NodeId>> = ways.collect();
         let current_batch = all.into_iter().zip(ways).skip(earlier.len());
@@ -102,6 +108,9 @@ impl Planner<'_> {
         }
         if !self.view.online(owner) {
             return Some(self.leave_behind(instance, &evacuation, owner));
+        }
+        if let Some(why) = cannot_return(self.view, instance, member.id) {
+            return Some(self.rest(instance, &evacuation, Some(why)));
         }
         let runs = runs(instance);
         let stops = runs && !runs_on(self.view, instance);

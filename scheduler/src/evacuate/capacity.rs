@@ -16,7 +16,7 @@ use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 use super::action::{Action, action, elsewhere};
 use crate::capacity::{Board, Seat};
 use crate::place::choose;
-use crate::{Request, filter};
+use crate::{Request, filter, group};
 
 /// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses again for those
 /// that are left.
@@ -69,12 +69,18 @@ pub(super) fn ways<'a>(
     let instances: Vec<&Instance> = view.living_on(node).filter(|i| i.placement.moving().is_none()).collect();
     let (mut capacities, requests) = Capacities::new(view, liveness, &instances);
     let all = instances.into_iter().zip(requests);
-    all.map(|(instance, request)| (instance, action(view, instance, mode, || capacities.find(&request?, None))))
-        .collect()
+    all.map(|(instance, request)| {
+        (instance, action(view, instance, mode, || capacities.find((instance, &request?), None)))
+    })
+    .collect()
 }
 
 /// The members, with what instances need that leave theirs one after another.
-pub(super) struct Capacities<'a>(Board<'a>);
+pub(super) struct Capacities<'a> {
+    board: Board<'a>,
+    /// The targets of instances that share storage volumes, by the first of each group.
+    groups: BTreeMap<InstanceId, Result<NodeId, String>>,
+}
 
 impl<'a> Capacities<'a> {
     /// Also returns what each of these instances needs of another member, or what binds it to its own.
@@ -85,15 +91,24 @@ impl<'a> Capacities<'a> {
     ) -> (Self, Vec<Result<Request, String>>) {
         let requests: Vec<Result<Request, String>> = instances.iter().map(|i| elsewhere(view, i)).collect();
         let able: Vec<Request> = requests.iter().flatten().cloned().collect();
-        (Capacities(Board::new(view, liveness, &able)), requests)
+        (Capacities { board: Board::new(view, liveness, &able), groups: BTreeMap::new() }, requests)
     }
 
     /// Returns the target member for an instance: `chosen` if it still has capacity, otherwise the best one.
     ///
     /// # Errors
     /// Why no member can take it.
-    pub(super) fn find(&mut self, request: &Request, chosen: Option<NodeId>) -> Result<NodeId, String> {
-        let Capacities(board) = self;
+    pub(super) fn find(
+        &mut self,
+        (instance, request): (&Instance, &Request),
+        chosen: Option<NodeId>,
+    ) -> Result<NodeId, String> {
+        let Capacities { board, groups } = self;
+        let group = board.view.group_of(instance);
+        if group.is_shared() {
+            let book = || book_group(board, &group.instances, chosen.or(request.near));
+            return groups.entry(group.first().id).or_insert_with(book).clone();
+        }
         let is_free = |seat: &Seat<'_>| filter::check(board.view, seat, request).is_ok();
         let kept = board.seats.iter().position(|seat| Some(seat.member.id) == chosen && is_free(seat));
         let at = match kept {
@@ -103,4 +118,13 @@ impl<'a> Capacities<'a> {
         board.book(at, request);
         Ok(board.seats[at].member.id)
     }
+}
+
+/// Returns one target for all `instances`: `preferred` if it has capacity.
+fn book_group(board: &mut Board<'_>, instances: &[&Instance], preferred: Option<NodeId>) -> Result<NodeId, String> {
+    let refusal = |why: String| format!("the instances that share its storage volumes cannot move together: {why}");
+    let request = |i: &&Instance| elsewhere(board.view, i).map_err(|why| refusal(format!("{}: {why}", i.name)));
+    let requests = instances.iter().map(request).collect::<Result<Vec<_>, _>>()?;
+    let rank = |node| Some(u64::from(Some(node) != preferred));
+    group::book(board, &requests, rank).map_err(|reasons| refusal(reasons.join("; ")))
 }

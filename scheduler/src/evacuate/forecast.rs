@@ -6,7 +6,7 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use super::action::{Action, runs_on};
+use super::action::{Action, cannot_return, runs_on};
 use super::capacity::ways;
 use super::{absence, runs};
 
@@ -14,6 +14,9 @@ use super::{absence, runs};
 const MAY_RESTART: &str = "it is shut down and restarted if live migration is not possible";
 /// What it has in memory is lost, so there is nothing left that could stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
+
+/// The volume can be copied for the last time only once all its users are down.
+const TOGETHER: &str = "it moves together with the instances that share its storage volumes";
 
 /// It was only stopped, and has stayed on its member.
 const STARTS_AGAIN: &str = "it starts again";
@@ -62,8 +65,7 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
     let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
     let (owner, _) = instance.placement.owner()?;
     if owner != node && view.online(owner) {
-        let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
-        let way = view.cannot_move(instance, &carried, Some(node)).map_or(Action::Moves(node), Action::Not);
+        let way = cannot_return(view, instance, node).map_or(Action::Moves(node), Action::Not);
         return Some(foretell(view, instance, way));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
@@ -77,6 +79,7 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
 
 fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Forecast {
     let blocker = view.live_migration_blocker(instance).filter(|_| runs(instance));
+    let blocker = view.group_of(instance).is_shared().then(|| TOGETHER.to_owned()).or(blocker);
     let guest = match &way {
         _ if !runs(instance) => Guest::Down,
         Action::Moves(_) if runs_on(view, instance) && blocker.is_none() => Guest::RunsOn,

@@ -51,6 +51,8 @@ fn what_can_move_moves_and_comes_back() {
 #[test]
 fn volumes_leave_and_come_back_with_their_instances() {
     let mut world = World::new();
+    // From level 10 on, shared volumes move, too.
+    world.0.feature_level = basalt_model::level::LEVEL_9;
     let status = [(NodeId(1), PoolStatus::Ready { total: 1 << 40 })].into();
     world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("q") })));
     let [data, logs, common, apart] =

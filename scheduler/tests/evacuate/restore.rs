@@ -4,7 +4,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::{Mode, Stage, Task};
 use basalt_model::instance::{Instance, MovePlan};
 use basalt_model::member::Health;
-use basalt_model::{Command, NodeId, Timestamp};
+use basalt_model::{Command, NodeId, Timestamp, testing};
 
 use crate::evacuate::world::{World, no};
 
@@ -154,4 +154,23 @@ fn one_that_is_moved_by_its_user_as_soon_as_it_is_back_belongs_there() {
     world.owners();
     world.work();
     assert_eq!((world.at("a").0, &world.get("a").pending.evacuation), (2, &None));
+}
+
+#[test]
+fn an_instance_returns_after_its_pool_has_changed() {
+    let mut world = World::new();
+    let mut pool = world.0.pools.values().next().unwrap().clone();
+    pool.name = testing::pool("q").name;
+    world.0.pools.insert(pool.name.clone(), pool);
+    world.add("a", 1, false, no(), no());
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    let Instance { id, target, project, name, mut spec, placement, .. } = world.get("a").clone();
+    spec.devices = testing::root_disk("q");
+    let (to, plan) = (placement.owner().map(|(node, _)| node), Box::new(MovePlan { target, project, name, spec }));
+    world.ok(Command::Instance(InstanceCommand::Move { id, to, plan, expect: None }));
+    world.owners();
+    world.order(1, Task::Restore);
+    world.work();
+    assert_eq!((world.at("a").0, &world.get("a").spec.devices), (1, &testing::root_disk("q")));
 }

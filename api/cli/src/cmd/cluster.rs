@@ -1,5 +1,6 @@
 //! `basalt cluster`: members, join tokens, groups, roles and the certificate.
 
+mod evacuation;
 mod fence;
 mod group;
 mod plan;
@@ -203,14 +204,14 @@ async fn member(context: &Context, command: Command) -> Result<()> {
                 return plan::list(client.plan_evacuation(&name, &mode).await?, output);
             }
             let operation = client.member_action(&name, "evacuate", &mode).await?;
-            context.follow(&client, &operation, &format!("Evacuating {name}")).await?;
-            context.say(format!("Evacuated {name}"))
+            evacuation::follow(context, &operation, [format!("Evacuating {name}"), format!("Evacuated {name}")], output)
+                .await
         }
         Command::Restore { name, plan: true, output } => plan::list(client.plan_restore(&name).await?, output),
-        Command::Restore { name, .. } => {
+        Command::Restore { name, output, .. } => {
             let operation = client.member_action(&name, "restore", "").await?;
-            context.follow(&client, &operation, &format!("Restoring {name}")).await?;
-            context.say(format!("Restored {name}"))
+            evacuation::follow(context, &operation, [format!("Restoring {name}"), format!("Restored {name}")], output)
+                .await
         }
         Command::Rename { name, new_name } => Ok(client.rename_member(&name, &new_name).await?),
         Command::Edit { name } => {

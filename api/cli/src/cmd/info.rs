@@ -112,6 +112,9 @@ fn describe(full: &Full) -> Result<String> {
     line("Created", &output::time(&instance.created_at))?;
     line("Last used", &output::time(&instance.last_used_at))?;
     line("Standby copy", &state.standby_age.map_or_else(String::new, |age| format!("{age}s old")))?;
+    for warning in &state.standby_warnings {
+        line("Warning", warning)?;
+    }
     if state.pid > 0 {
         line("PID", &state.pid.to_string())?;
         line("Started", &output::time(&state.started_at))?;

@@ -4,6 +4,7 @@
 //! operation only monitors it: if its member or the leader dies, the order is still executed.
 
 mod events;
+mod results;
 
 use basalt_model::Command;
 use basalt_model::command::MemberCommand;
@@ -13,7 +14,7 @@ use basalt_port::clock;
 use basalt_scheduler::{Forecast, Guest};
 use basalt_types::cluster::MemberStatePost;
 use basalt_types::migration as wire;
-use serde_json::Map;
+use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
@@ -34,13 +35,16 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
         other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
     };
     reachable(&member)?;
+    let forecast = forecast(&call, &member, task);
     let order = Order { task, at: clock::now() };
     call.propose(Command::Member(MemberCommand::Order { id: member.id, order })).await?;
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
     let new = New { description, resources, ..New::default() };
     call.start(new, move |call, handle| async move {
         let work = wait::executed(&call.tasks, member.id, order, &handle);
-        events::announcing(&call, member.id, work).await?;
+        let ended = events::announcing(&call, member.id, work).await;
+        handle.metadata("instances", json!(results::of(forecast, &call.view, &call.latest())));
+        ended?;
         call.happened(event, format!("/1.0/cluster/members/{}", member.name), None);
         Ok(Map::new())
     })
@@ -52,17 +56,13 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
 /// It would be refused, or another action is given.
 pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> Shown<Vec<wire::Plan>> {
     let mode = mode(&body.mode)?;
-    let returns = match body.action.as_str() {
-        "" | "evacuate" => false,
-        "restore" => true,
+    let task = match body.action.as_str() {
+        "" | "evacuate" => Task::Evacuate(mode),
+        "restore" => Task::Restore,
         _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
     };
     reachable(&member)?;
-    let forecast = if returns {
-        basalt_scheduler::forecast_return(&call.view, member.id)
-    } else {
-        basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode)
-    };
+    let forecast = forecast(&call, &member, task);
     let live = call.ports.telemetry.live().await;
     let plan = |reported: Forecast| {
         let instance = call.view.instances.get(&reported.id)?;
@@ -77,6 +77,13 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         Some(wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known })
     };
     outcome::shown(forecast.into_iter().filter_map(plan).collect::<Vec<_>>())
+}
+
+fn forecast(call: &Call, member: &Member, task: Task) -> Vec<Forecast> {
+    match task {
+        Task::Evacuate(mode) => basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode),
+        Task::Restore => basalt_scheduler::forecast_return(&call.view, member.id),
+    }
 }
 
 fn reachable(member: &Member) -> Result<(), Error> {

@@ -69,6 +69,7 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     all.extend(present.and_then(|present| vm::warning(state, spec, present)));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
     all.extend(fixed_address::warnings(state, project, spec, present));
+    all.extend(present.map(|present| failover_without_standby::gaps(state, spec, present)).unwrap_or_default());
     all.extend(failover_without_standby::warning(state, project, spec, present.map(|present| &present.spec)));
     all
 }

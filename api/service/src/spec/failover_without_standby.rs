@@ -1,6 +1,6 @@
-//! `replication.failover` of instances that no other member could take over, because none is assigned a copy.
+//! `replication.failover` of instances that no other member could take over, and what standby copies leave out.
 
-use basalt_model::instance::Spec;
+use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::instance::{REPLICATION_FAILOVER, REPLICATION_TARGETS};
 use basalt_model::{ClusterState, ProjectName};
 
@@ -19,6 +19,19 @@ pub(super) fn warning(
     is_new.then(|| {
         "replication.failover has no effect without a copy on another member: set replication.targets, too".to_owned()
     })
+}
+
+/// Returns the gaps that a spec opens in the protection of an instance, or of those that share its storage volumes.
+pub(super) fn gaps(state: &ClusterState, spec: &Spec, present: &Instance) -> Vec<String> {
+    let (mut after, changed) = (state.clone(), Instance { spec: spec.clone(), ..present.clone() });
+    after.instances.insert(changed.id, changed.clone());
+    let mut gaps = Vec::new();
+    for instance in after.group_of(&changed).instances.into_iter().filter(|i| i.project == present.project) {
+        let known = state.instances.get(&instance.id).map(|old| state.standby_warnings(old)).unwrap_or_default();
+        let new = after.standby_warnings(instance).into_iter().filter(|warning| !known.contains(warning));
+        gaps.extend(new.map(|warning| format!("{}: {warning}", instance.name)));
+    }
+    gaps
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::evacuation_mark::remark;
 use super::lookup::{add_tombstone, alive, find, open_member, owned};
 use super::relocate::{arrive, under_way, volumes_are_there};
-use super::{Outcome, not_found};
+use super::volume::attached_move;
+use super::{Outcome, group_move, invalid, not_found};
 use crate::change::{Change, Held};
 use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
@@ -16,7 +17,7 @@ use crate::member::Health;
 use crate::target::Target;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, ProjectName, Rejected, SnapshotId, Timestamp};
 
-/// How many lost root volumes of an instance are remembered.
+/// How many lost epochs of a volume are remembered.
 const ABANDONED: usize = 8;
 /// Why a restore or a refresh has failed.
 const LOST: &str = "its member was lost, and another one has taken over";
@@ -81,24 +82,34 @@ fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: Nod
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
+    // The leader decides about each instance of a group, and the first decision has taken all of them.
+    let along = state.instances.get(&id).filter(|found| !found.pending.moves_with.is_empty());
+    let along = along.and_then(|found| found.placement.moving_to(to));
+    if along.is_some_and(|moving| moving.epoch == epoch && moving.stage() == Some(LiveStage::Lost)) {
+        return Ok(());
+    }
     let found = alive(state, id)?;
     let owner = found.placement.owner().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
     let from = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
-    if !(found.is_guarded() || state.is_fenced(from)) {
-        return Err(Rejected::Busy(format!("instance {} may still run", found.name)));
+    let before = state.clone();
+    let group = before.group_of(&found);
+    for instance in &group.instances {
+        if !(instance.is_guarded() || state.is_fenced(from)) {
+            return Err(Rejected::Busy(format!("instance {} may still run", instance.name)));
+        }
+        can_begin_with_copy(state, &alive(state, instance.id)?, to)?;
     }
-    can_begin_with_copy(state, &found, to)?;
-    let target_epoch = found.latest_epoch().next();
-    let plan = plan(state, &found, to);
+    if group.volumes.is_empty() {
+        volumes_are_there(state, &found, (&plan(state, &found, to), &[]), to)?;
+    } else if let Some(why) = state.cannot_copy(&group) {
+        return Err(invalid("devices", why));
+    }
     let live = Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) });
-    let mut instance = find(state, id)?;
-    instance.pending.highest_epoch = target_epoch;
-    instance.pending.move_failed = None;
-    if instance.run.intent == Intent::Frozen {
+    group_move::begin(state, &group, (to, live), |instance| plan(&before, instance, to))?;
+    for paused in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
         // What it had in memory is lost, even if it stays in the end.
-        instance.run.intent = Intent::Running;
+        find(state, paused.id)?.run.intent = Intent::Running;
     }
-    instance.placement = Placement::Moving(Box::new(Move { from, epoch, to: Some(to), target_epoch, plan, live }));
     Ok(())
 }
 
@@ -116,7 +127,7 @@ fn can_begin_with_copy(state: &ClusterState, found: &Instance, to: NodeId) -> Ou
     if !found.made() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
-    volumes_are_there(state, found, (&plan(state, found, to), &[]), to)
+    Ok(())
 }
 
 /// Nothing changes but the member, if its user has chosen one. One that was evacuated may come back to its own.
@@ -144,11 +155,37 @@ fn complete(
     if on_its_way.stage() != Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} was not lost")));
     }
+    let before = state.clone();
     arrive(state, id, target_epoch, at)?;
     if !state.instances.get(&id).is_some_and(is_done) {
         // Something that it needs is gone, and the move was aborted.
         return Ok(());
     }
+    let group = before.moving_group(&found);
+    for volume in &group.volumes {
+        let mut epochs = state.abandoned_volumes.get(&volume.id).cloned().unwrap_or_default();
+        abandon(&mut epochs, [volume.epoch]);
+        state.abandoned_volumes.insert(volume.id, epochs);
+        attached_move::revert(state, volume, snapshots, LOST);
+    }
+    let mut moves = group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
+    moves.try_for_each(|moved| revert(state, moved, snapshots))
+}
+
+fn abandon(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item = Epoch>) {
+    epochs.extend(lost);
+    while epochs.len() > ABANDONED {
+        epochs.pop_first();
+    }
+}
+
+/// Records that an instance continues from a standby copy, which has only these snapshots.
+fn revert(
+    state: &mut ClusterState,
+    (found, on_its_way): (&Instance, &Move),
+    snapshots: &BTreeSet<SnapshotId>,
+) -> Outcome {
+    let id = found.id;
     let mut instance = find(state, id)?;
     if found.starts_after_loss() {
         instance.run.intent = Intent::Running;
@@ -157,10 +194,7 @@ fn complete(
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != on_its_way.to;
     instance.pending.evacuation = found.pending.evacuation.clone().filter(is_away);
     // After a failed rebuild, the disk's epoch is older than the owner's.
-    instance.pending.abandoned.extend(found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
-    while instance.pending.abandoned.len() > ABANDONED {
-        instance.pending.abandoned.pop_first();
-    }
+    abandon(&mut instance.pending.abandoned, found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
     drop(instance);
     remark(state, id)?;
     // No copy is made meanwhile, so this one has the content from before.

@@ -198,6 +198,7 @@ impl Change for InstanceCommand {
     fn broken(state: &ClusterState, broken: &mut Vec<String>) {
         invariant::check(state, broken);
         super::standby::broken(state, broken);
+        super::group_move::broken(state, broken);
         super::leftover::broken(state, broken);
     }
 }

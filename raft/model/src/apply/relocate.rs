@@ -4,16 +4,19 @@
 //! The only commit point is `CommitMove`, which the target proposes once it holds a complete volume under the move's
 //! own epoch. Until then the source remains the owner; afterwards it sees that it no longer is, and removes its data.
 //! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is never
-//! reused. The same applies to storage volumes that move along with the instance.
+//! reused. The same applies to storage volumes that move along with the instance, and to the other instances of a group: see
+//! `group_move`.
 
 use super::evacuation_mark::remark;
 use super::lookup::{alive, find, open_member};
 use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
 use super::volume::attached_move;
 use super::{Outcome, exists, expect_generation, not_found};
+use crate::evacuation::Evacuation;
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placement, Report};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::Stage;
+use crate::target::Target;
 use crate::volume::Volume;
 use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp, VolumeId};
 
@@ -38,6 +41,11 @@ pub(super) fn begin(
     same_nature(&found, &plan.spec)?;
     if let Some(to) = to {
         open_member(state, to)?;
+    }
+    if let Some(to) = to.filter(|to| *to != node && live.is_none())
+        && is_ordered(state, &found, plan)
+    {
+        return begin_group(state, &found, to);
     }
     fits(state, &found, plan)?;
     let carried =
@@ -70,6 +78,33 @@ pub(super) fn begin(
     instance.placement =
         Placement::Moving(Box::new(Move { from: node, epoch, to, target_epoch, plan: plan.clone(), live }));
     Ok(())
+}
+
+/// Whether an evacuation or a restore moves the instance together with others that share its volumes.
+fn is_ordered(state: &ClusterState, found: &Instance, plan: &MovePlan) -> bool {
+    let is_under_way = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::under_way);
+    let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&found.project, &found.name, &found.spec);
+    let group = state.group_of(found);
+    is_unchanged && group.is_shared() && group.instances.iter().all(is_under_way)
+}
+
+/// Starts the move of all instances of a group, which must be stopped.
+fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcome {
+    let before = state.clone();
+    let group = before.group_of(found);
+    for instance in &group.instances {
+        can_leave(state, &alive(state, instance.id)?, false)?;
+    }
+    attached_move::can_leave(state, &group.volumes)?;
+    super::group_move::begin(state, &group, (to, None), |instance| {
+        let Instance { target, project, name, spec, pending, .. } = instance.clone();
+        let target = match (pending.evacuation, target) {
+            (Some(evacuation), _) if evacuation.origin == to => evacuation.target,
+            (_, Target::Member(_)) => Target::Any,
+            (_, target) => target,
+        };
+        MovePlan { target, project, name, spec }
+    })
 }
 
 /// Checks that the instance is stopped, or runs if the move is a `live` one, and that it has no other work pending.
@@ -138,12 +173,15 @@ fn become_planned(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -
     super::address::settle(state, &planned)?;
     state.instance_names.remove(&(found.project.clone(), found.name.clone()));
     state.instance_names.insert((plan.project.clone(), plan.name.clone()), found.id);
+    // Another pool or project says nothing about the member where the instance belongs.
+    let returns = state.feature_level >= LEVEL_10
+        && found.placement.moving().map_or(plan.project != found.project, |moving| moving.to == Some(moving.from));
     let mut instance = find(state, found.id)?;
     instance.project = plan.project.clone();
     instance.name = plan.name.clone();
     instance.spec = planned.spec;
     instance.target = plan.target.clone();
-    if is_evacuated(&instance) {
+    if is_evacuated(&instance) && !returns {
         // So this is its user's move: the destination is where it belongs from now on.
         instance.pending.evacuation = None;
     }
@@ -235,17 +273,36 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if on_its_way.stage().is_some_and(|stage| !stage.is_last()) {
         return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
     }
-    let carried: Vec<Volume> = state.volumes_moving_with(id).into_iter().cloned().collect();
-    let carried: Vec<&Volume> = carried.iter().collect();
-    let verdict = volumes_are_there(state, &found, (&on_its_way.plan, &carried), node);
-    if let Err(why) = verdict.and_then(|()| become_planned(state, &found, &on_its_way.plan)) {
+    let before = state.clone();
+    let group = before.moving_group(&found);
+    let moves = || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
+    // A whole group keeps its devices, and the names of its volumes are reserved on the target.
+    let is_whole = group.is_shared() || on_its_way.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
+    let verdict =
+        if is_whole { Ok(()) } else { volumes_are_there(state, &found, (&on_its_way.plan, &group.volumes), node) };
+    let planned = |()| moves().try_for_each(|(instance, moving)| become_planned(state, instance, &moving.plan));
+    if let Err(why) = verdict.and_then(planned) {
+        if group.is_shared() {
+            state.clone_from(&before);
+        }
         return abort(state, id, target_epoch, &why.to_string());
     }
-    attached_move::arrive(state, &carried, (node, target_epoch));
+    attached_move::arrive(state, &group.volumes, (node, target_epoch));
+    moves().try_for_each(|moved| change_owner(state, moved, node, at))
+}
+
+fn change_owner(
+    state: &mut ClusterState,
+    (found, on_its_way): (&Instance, &Move),
+    node: NodeId,
+    at: Timestamp,
+) -> Outcome {
+    let (id, target_epoch) = (found.id, on_its_way.target_epoch);
     let mut instance = find(state, id)?;
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.restore = None;
     instance.pending.kept_root = None;
+    instance.pending.moves_with.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
     let at = found.report.as_ref().map_or(at, |held| held.at.max(at));
     let phase = if on_its_way.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
@@ -272,8 +329,14 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
 
 /// Aborts the move; the owner stays the same.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
+    let (found, _) = under_way(state, id, target_epoch)?;
+    found.pending.moves_with.into_iter().chain([id]).try_for_each(|id| abort_one(state, id, target_epoch, reason))
+}
+
+fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
     let (_, on_its_way) = under_way(state, id, target_epoch)?;
     let mut instance = find(state, id)?;
+    instance.pending.moves_with.clear();
     instance.placement = Placement::On { node: on_its_way.from, epoch: on_its_way.epoch };
     instance.pending.move_failed = Some(reason.to_owned());
     if on_its_way.stage().is_some_and(|stage| stage != LiveStage::Copying) {
@@ -289,7 +352,7 @@ pub(super) fn abort_all(state: &mut ClusterState, node: NodeId, reason: &str) {
     let bound: Vec<(InstanceId, Epoch)> =
         state.concerning(node).filter_map(|i| i.placement.moving_to(node).map(|m| (i.id, m.target_epoch))).collect();
     for (id, target_epoch) in bound {
-        // The move was found above, so it still exists.
+        // This fails only if the move has ended with that of its group.
         let _ = abort(state, id, target_epoch, reason);
     }
 }

@@ -261,6 +261,7 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     doom(state, id);
     state.volumes.remove(&id);
     state.volume_moves.remove(&id);
+    state.abandoned_volumes.remove(&id);
     super::backup::remove(state, id);
     let snapshots: Vec<_> = state.snapshots_of_volume(id).map(|s| s.id).collect();
     for snapshot in snapshots {

@@ -22,7 +22,8 @@ pub enum FailoverCommand {
     Guard { id: InstanceId, epoch: Epoch, on: bool },
     /// An operator says that an offline member is off.
     Fence { node: NodeId, at: Timestamp },
-    /// A member with a standby copy takes over the instance, whose owner is lost.
+    /// A member with a standby copy takes over the instance, whose owner is lost. From level 10 on, it takes the
+    /// instance's whole group.
     TakeOver {
         id: InstanceId,
         /// Epoch of the lost owner.
@@ -30,11 +31,11 @@ pub enum FailoverCommand {
         to: NodeId,
         round: Round,
     },
-    /// The new owner has created the root volume from its copy.
+    /// The new owner has created all volumes of the group from its copies.
     Complete {
         id: InstanceId,
         target_epoch: Epoch,
-        /// The snapshots that the copy has. All others are lost.
+        /// The snapshots that the copies have. All others are lost.
         snapshots: BTreeSet<SnapshotId>,
         at: Timestamp,
     },

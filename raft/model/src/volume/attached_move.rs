@@ -39,9 +39,14 @@ impl ClusterState {
                     "storage volume {name} is also used by instance {other}: detach it from one of them"
                 ));
             }
-            let member = &self.members.get(&to.filter(|to| self.has_namesake(*to, volume))?)?.name;
-            Some(format!("{member} has another storage volume {name} in pool {}: rename one of them", volume.pool))
+            self.name_conflict(to?, volume)
         })
+    }
+
+    /// Says that a member cannot take a volume because of its name.
+    pub fn name_conflict(&self, node: NodeId, volume: &Volume) -> Option<String> {
+        let member = &self.members.get(&node).filter(|_| self.has_namesake(node, volume))?.name;
+        Some(format!("{member} has another storage volume {} in pool {}: rename one of them", volume.name, volume.pool))
     }
 
     /// Whether another volume with the same name is on a member, or in transit to it.

@@ -81,7 +81,7 @@ impl ClusterState {
             || self.leftovers.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
         // A standby copy is like the volume of its instance, whichever member has kept it.
-        let original = |node: &NodeId| self.may_remove(id.original(*node).into(), Epoch::default());
+        let original = |node: &NodeId| self.may_remove(id.original(*node), Epoch::default());
         is_deleted && !self.lost_volumes.contains_key(&id) || id.is_standby() && self.members.keys().any(original)
     }
 

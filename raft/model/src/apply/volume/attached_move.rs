@@ -1,12 +1,14 @@
 //! Storage volumes that move to another member with their instance.
 
-use super::{copy_source, key};
+use std::collections::BTreeSet;
+
+use super::{copy_source, job, key, snapshot};
 use crate::apply::lookup::available;
 use crate::apply::{Outcome, backup, invalid};
 use crate::instance::Instance;
 use crate::snapshot::Stage;
 use crate::volume::Volume;
-use crate::{ClusterState, Epoch, NodeId, Rejected};
+use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 
 /// Checks that no other work is in progress on the volumes: the target would not know of it.
 pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> Outcome {
@@ -49,11 +51,20 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (o
     }
 }
 
+/// Records that a volume continues from a standby copy, which has only these snapshots, and the content from before its job.
+pub(in crate::apply) fn revert(state: &mut ClusterState, volume: &Volume, snapshots: &BTreeSet<SnapshotId>, why: &str) {
+    job::end(state, volume.id, volume.job.number, Some(&why.to_owned()));
+    let lost = state.snapshots_of_volume(volume.id).filter(|found| found.is_ready() && !snapshots.contains(&found.id));
+    for id in lost.map(|found| found.id).collect::<Vec<_>>() {
+        snapshot::bury(state, (volume.id, id));
+    }
+}
+
 /// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both
 /// rely on the devices that it had when the move began.
 pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
     let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
-    if before.volumes_moving_with(user.id).is_empty() || disks(before) == disks(after) {
+    if before.moving_group(user).volumes.is_empty() || disks(before) == disks(after) {
         Ok(())
     } else {
         Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name)))

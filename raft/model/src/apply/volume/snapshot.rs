@@ -126,7 +126,7 @@ pub(super) fn arrive(state: &mut ClusterState, volume: VolumeId, is_complete: bo
     }
 }
 
-fn bury(state: &mut ClusterState, key: Key) {
+pub(super) fn bury(state: &mut ClusterState, key: Key) {
     state.volume_snapshots.remove(&key);
     add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
 }

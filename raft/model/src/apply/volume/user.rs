@@ -71,7 +71,9 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             if let Some(why) = state.volume_busy(volume).filter(|_| runs) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
-            if let Some(mover) = state.moving_with(volume.id).filter(|mover| mover.id != instance.id) {
+            let is_apart =
+                |mover: &&Instance| mover.id != instance.id && !mover.pending.moves_with.contains(&instance.id);
+            if let Some(mover) = state.moving_with(volume.id).filter(is_apart) {
                 let (volume, mover) = (&volume.name, &mover.name);
                 return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
             }

@@ -1,0 +1,50 @@
+//! The end of `basalt cluster evacuate` and `restore`: what has happened to each instance.
+
+use anyhow::{Context as _, Result};
+use basalt_types::migration::{Guest, Plan};
+use basalt_types::operation::Operation;
+
+use crate::context::Context;
+use crate::output::Output;
+use crate::table::Table;
+
+/// Waits for the operation, and lists its results even if it has failed for some instances.
+pub(super) async fn follow(
+    context: &Context,
+    operation: &Operation,
+    [doing, done]: [String; 2],
+    output: Output,
+) -> Result<()> {
+    let client = context.client()?;
+    let (last, outcome) = match context.follow(&client, operation, &doing).await {
+        Ok(ended) => (Some(ended), context.say(done)),
+        Err(error) => (client.operation(&operation.id).await.ok(), Err(error)),
+    };
+    let results = last.and_then(|last| last.metadata?.remove("instances")).map(serde_json::from_value).transpose();
+    let mut results: Vec<Plan> = results.context("cannot read what has happened to the instances")?.unwrap_or_default();
+    if !results.is_empty() && !context.is_quiet() {
+        results.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
+        output.list(&results, || {
+            let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "RESULT", "WHY"]);
+            for result in &results {
+                let why = result.obstacles.join("\n");
+                table.row([&result.instance, &result.project, &result.from, &result.to, text(result), &why]);
+            }
+            table
+        })?;
+    }
+    outcome
+}
+
+fn text(result: &Plan) -> &'static str {
+    match (result.to.is_empty(), result.guest) {
+        (false, Guest::Runs) => "moved while running",
+        (false, Guest::Restarts) => "moved and restarted",
+        (false, Guest::Stops) => "moved and stopped",
+        (false, Guest::Down) => "moved",
+        (true, Guest::Runs) => "still running",
+        (true, Guest::Restarts) => "started",
+        (true, Guest::Stops) => "stopped",
+        (true, Guest::Down) => "still stopped",
+    }
+}

@@ -1,0 +1,34 @@
+//! What an evacuation or a restore has done to each instance.
+
+use basalt_model::StateView;
+use basalt_scheduler::Forecast;
+use basalt_types::migration::{Guest, Plan};
+
+use crate::render;
+
+/// Compares the instances of a `forecast` before and after the order. Those that were deleted meanwhile are left out.
+pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView) -> Vec<Plan> {
+    let result = |forecast: Forecast| {
+        let (old, new) = (before.instances.get(&forecast.id)?, after.instances.get(&forecast.id)?);
+        let ((from, _), (to, _)) = (old.placement.owner()?, new.placement.owner()?);
+        let guest = match (old.runs(), new.runs()) {
+            (true, true) if old.run.start == new.run.start => Guest::Runs,
+            (_, true) => Guest::Restarts,
+            (true, false) => Guest::Stops,
+            (false, false) => Guest::Down,
+        };
+        let failed = new.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
+        // The state has no reason for an instance that stays as planned.
+        let planned = forecast.why.filter(|_| forecast.to.is_none() && from == to && !new.runs());
+        Some(Plan {
+            instance: new.name.to_string(),
+            project: new.project.to_string(),
+            from: render::member(before, Some(from)),
+            to: if from == to { String::new() } else { render::member(after, Some(to)) },
+            guest,
+            obstacles: failed.or(planned).into_iter().collect(),
+            ..Plan::default()
+        })
+    };
+    forecast.into_iter().filter_map(result).collect()
+}

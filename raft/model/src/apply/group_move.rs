@@ -1,0 +1,49 @@
+//! Begins the move of an instance group, for an evacuation or a failover.
+//!
+//! All of the group gets one target and one epoch. A commit or an abort of any instance applies to all of them, so the target
+//! commits only once it has every volume.
+
+use super::lookup::find;
+use super::{Outcome, invalid};
+use crate::instance::{Instance, Live, Move, MovePlan, Placement};
+use crate::volume::InstanceGroup;
+use crate::{ClusterState, NodeId};
+
+/// Begins the move. The caller has checked that each instance can leave, and its `plan` changes no device.
+pub(super) fn begin(
+    state: &mut ClusterState,
+    group: &InstanceGroup<'_>,
+    (to, live): (NodeId, Option<Live>),
+    plan: impl Fn(&Instance) -> MovePlan,
+) -> Outcome {
+    if let Some(why) = group.volumes.iter().find_map(|volume| state.name_conflict(to, volume)) {
+        return Err(invalid("devices", why));
+    }
+    let epochs = group.volumes.iter().map(|volume| state.latest_epoch_of(volume));
+    let latest = group.instances.iter().map(|instance| instance.latest_epoch()).chain(epochs).max();
+    let target_epoch = latest.unwrap_or_default().next();
+    for found in &group.instances {
+        let Some((from, epoch)) = found.placement.owner() else { continue };
+        // The last user of a volume fetches it.
+        for volume in state.volumes_of(found).iter().map(|volume| volume.id).collect::<Vec<_>>() {
+            state.volume_moves.insert(volume, (found.id, target_epoch));
+        }
+        let mut instance = find(state, found.id)?;
+        instance.pending.highest_epoch = target_epoch;
+        instance.pending.move_failed = None;
+        instance.pending.moves_with = group.instances.iter().map(|i| i.id).filter(|id| *id != found.id).collect();
+        let moving = Move { from, epoch, to: Some(to), target_epoch, plan: plan(found), live };
+        instance.placement = Placement::Moving(Box::new(moving));
+    }
+    Ok(())
+}
+
+pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    let route = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
+    for instance in state.instances.values() {
+        let is_along = |other: &Instance| route(other).is_some() && route(other) == route(instance);
+        if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(is_along)) {
+            broken.push(format!("instance {} moves without the rest of its group", instance.name));
+        }
+    }
+}

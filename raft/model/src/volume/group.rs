@@ -1,0 +1,95 @@
+//! Instance groups: an instance, its storage volumes, and the other instances that share one of them.
+//!
+//! A volume is local to its member, so a group can change its member only as a whole. Groups follow from the devices, and are
+//! not stored.
+
+use std::collections::BTreeMap;
+
+use super::{Content, Volume};
+use crate::instance::Instance;
+use crate::level::LEVEL_10;
+use crate::{ClusterState, VolumeId};
+
+/// Instances and volumes of one member, each in the order of their ids. There is at least one instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceGroup<'a> {
+    pub instances: Vec<&'a Instance>,
+    pub volumes: Vec<&'a Volume>,
+}
+
+impl<'a> InstanceGroup<'a> {
+    /// Returns an instance without its volumes.
+    pub fn alone(instance: &'a Instance) -> Self {
+        InstanceGroup { instances: vec![instance], volumes: Vec::new() }
+    }
+
+    /// Returns the instance that stands for the group in work that is done once for all.
+    pub fn first(&self) -> &'a Instance {
+        self.instances[0]
+    }
+
+    /// Returns the ids of the root volumes and the storage volumes.
+    pub fn ids(&self) -> impl Iterator<Item = VolumeId> {
+        let roots = self.instances.iter().map(|instance| VolumeId::from(instance.id));
+        roots.chain(self.volumes.iter().map(|volume| volume.id))
+    }
+
+    /// Whether there are several instances.
+    pub fn is_shared(&self) -> bool {
+        self.instances.len() > 1
+    }
+
+    /// Whether copies of its volumes fit together only if they are from one moment. ISO images never change.
+    pub fn needs_one_moment(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.content != Content::Iso)
+    }
+}
+
+impl ClusterState {
+    /// Returns the storage volumes that an instance has on its member.
+    pub fn volumes_of(&self, instance: &Instance) -> Vec<&Volume> {
+        self.volumes_to_move(instance, (&instance.project, &instance.spec))
+    }
+
+    /// Returns the group of an instance. Below level 10, that is the instance alone.
+    pub fn group_of<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
+        self.group_among(instance, |_| true)
+    }
+
+    /// Returns the group that an instance forms with those that are `included`.
+    pub(crate) fn group_among<'a>(
+        &'a self,
+        instance: &'a Instance,
+        included: impl Fn(&Instance) -> bool,
+    ) -> InstanceGroup<'a> {
+        if self.feature_level < LEVEL_10 || self.volumes.is_empty() {
+            return InstanceGroup::alone(instance);
+        }
+        let (mut instances, mut volumes) = (BTreeMap::from([(instance.id, instance)]), BTreeMap::new());
+        let mut pending = self.volumes_of(instance);
+        while let Some(volume) = pending.pop() {
+            if volumes.insert(volume.id, volume).is_some() {
+                continue;
+            }
+            // One that is not placed yet has no data, and follows the volume.
+            let is_there = |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
+            for user in self.instances_with(volume).filter(is_there) {
+                if !instances.contains_key(&user.id) && included(user) {
+                    instances.insert(user.id, user);
+                    pending.extend(self.volumes_of(user));
+                }
+            }
+        }
+        InstanceGroup { instances: instances.into_values().collect(), volumes: volumes.into_values().collect() }
+    }
+
+    /// Returns all that the move of an instance commits together, that instance included.
+    pub fn moving_group<'a>(&'a self, instance: &'a Instance) -> InstanceGroup<'a> {
+        let others = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
+        let mut instances: Vec<&Instance> = others.chain([instance]).collect();
+        instances.sort_by_key(|instance| instance.id);
+        let mut volumes: Vec<&Volume> = instances.iter().flat_map(|i| self.volumes_moving_with(i.id)).collect();
+        volumes.sort_by_key(|volume| volume.id);
+        InstanceGroup { instances, volumes }
+    }
+}
