@@ -52,6 +52,7 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
     for (project, volume, why) in [
         (&[restricted][..], &[daily][..], "set restricted.snapshots=allow"),
         (&[restricted, ("restricted.backups", "block")], &[("backups.target", "nas")], "restricted.backups=block"),
+        (&[("limits.snapshots", "0")], &[daily], "has reached limits.snapshots"),
         (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
     ] {
         let reported = warnings(&cluster(project, volume).0).await;

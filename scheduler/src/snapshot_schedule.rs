@@ -7,6 +7,7 @@ use basalt_model::command::{SnapshotCommand, VolumeCommand};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::{instance, project, volume};
 use basalt_model::member::Health;
+use basalt_model::quota::{self, Resource};
 use basalt_model::schedule::Schedule;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Volume, VolumeSnapshot};
@@ -57,10 +58,15 @@ fn schedule(view: &StateView, instance: &Instance, config: &Config) -> Option<Sc
 }
 
 /// Whether a project allows scheduled snapshots. A restricted one does not by default: its users can set the schedule, and
-/// snapshots count towards no quota.
+/// snapshots are unlimited without `limits.snapshots`.
 pub fn are_allowed(view: &StateView, project: &ProjectName) -> bool {
     let project = view.projects.get(project);
     project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
+}
+
+/// Whether a project has as many snapshots as `limits.snapshots` allows.
+pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
+    quota::remaining(view, project, &Resource::Snapshots) == Some(0)
 }
 
 /// Returns the snapshot that the schedule requires at each start of the instance. Its owner takes it.
@@ -70,7 +76,7 @@ pub fn at_start(view: &StateView, instance: &Instance, at: Timestamp) -> Option<
     // The owner reports every start. A snapshot since then has the same files: the start failed and is being retried.
     let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > last);
     let wanted = has_run && schedule(view, instance, &config).is_some_and(|schedule| schedule.at_start);
-    wanted.then(|| create(view, instance, at)).flatten()
+    (wanted && !is_at_limit(view, &instance.project)).then(|| create(view, instance, at)).flatten()
 }
 
 pub fn create(view: &StateView, instance: &Instance, at: Timestamp) -> Option<SnapshotCommand> {

@@ -25,6 +25,7 @@ mod metadata;
 pub mod pack;
 pub mod publish;
 mod qcow2;
+mod reserve;
 pub mod rules;
 pub mod scan;
 mod squashfs;

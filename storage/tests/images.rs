@@ -170,3 +170,24 @@ async fn a_full_pool_says_so() {
     assert!(full.to_string().contains("pool small"), "{full}");
     assert!(images.is_empty() && recovered);
 }
+
+#[tokio::test]
+async fn images_leave_a_reserve_on_their_disk() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    let dir = tempfile::tempdir().unwrap();
+    if let Err(error) = mount(Some("none"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=20m")) {
+        basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
+        return;
+    }
+    let mut import = ImageStore::new(dir.path().join("images")).begin_import().await.unwrap();
+    let chunk = vec![1; 64 << 10];
+    let refused = loop {
+        if let Err(error) = import.write(&chunk).await {
+            break error;
+        }
+    };
+    let other = std::fs::write(dir.path().join("log"), vec![1; (2 << 20) - chunk.len()]);
+    umount2(dir.path(), MntFlags::MNT_DETACH).unwrap();
+    assert!(refused.to_string().contains("must leave 2MiB free"), "{refused}");
+    assert!(import.size() > 16 << 20 && other.is_ok(), "{} bytes: {other:?}", import.size());
+}

@@ -171,8 +171,9 @@ impl Call {
         Lease::new(self.tasks.cluster.clone(), self.who.seen.clone())
     }
 
-    /// Proposes a command and waits for its outcome.
+    /// Proposes a command, unless it adds snapshots that their project blocks, and waits for its outcome.
     pub(crate) async fn propose(&self, command: Command) -> Result<Applied, Error> {
+        self.latest().check_new_snapshots(&command).map_err(Error::Forbidden)?;
         self.tasks.propose(command).await
     }
 

@@ -34,6 +34,7 @@ pub mod filter;
 pub mod guest;
 pub mod identity;
 pub mod image;
+pub mod image_quota;
 pub mod instance;
 mod instance_resource;
 mod leader;

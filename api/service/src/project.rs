@@ -105,6 +105,15 @@ fn known(view: &StateView, config: &basalt_types::Map) -> Result<(), Error> {
             return missing(groups, "cluster group", group);
         }
     }
+    let targets = project::RESTRICTED_BACKUPS_TARGETS.name();
+    let is_target = |name: &str| view.backup_targets.keys().any(|known| known.as_str() == name);
+    if let Some(target) = words(targets).into_iter().find(|name| !is_target(name)) {
+        return missing(targets, "backup target", target);
+    }
+    let servers = project::RESTRICTED_IMAGES_SERVERS.name();
+    if let Some(server) = words(servers).into_iter().find(|server| server.contains(['/', '@', '*', ' '])) {
+        return Err(Error::invalid(format!("config.{servers}"), format!("{server:?} is not HOST or HOST:PORT")));
+    }
     let is_uplink = |name: &str| {
         let found = NetworkName::new(name).ok().and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
         found.is_some_and(|network| network.kind != NetworkKind::Ovn)

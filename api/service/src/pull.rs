@@ -26,6 +26,7 @@ use serde_json::Map;
 
 use crate::context::TaskContext;
 use crate::error::Error;
+use crate::image_quota::ImageQuota;
 use crate::operation::{Handle, New};
 
 /// Metadata key in which clients look for download progress.
@@ -35,6 +36,8 @@ const PROGRESS: &str = "download_progress";
 #[derive(Debug, Clone)]
 pub struct ImageOptions {
     pub project: ProjectName,
+    /// See [`Image::tenant`].
+    pub tenant: Option<ProjectName>,
     pub filename: String,
     pub public: bool,
     pub auto_update: bool,
@@ -53,6 +56,7 @@ impl ImageOptions {
     pub fn of(project: ProjectName) -> Self {
         ImageOptions {
             project,
+            tenant: None,
             filename: String::new(),
             public: false,
             auto_update: false,
@@ -64,6 +68,11 @@ impl ImageOptions {
             last_used_at: Timestamp::NEVER,
             source: None,
         }
+    }
+
+    /// Returns the space that the image may take.
+    pub fn quota(&self, view: &StateView) -> ImageQuota {
+        ImageQuota::of(view, self.tenant.as_ref().unwrap_or(&self.project))
     }
 
     /// Returns the key that the image has once it is added.
@@ -88,6 +97,7 @@ pub async fn pull(
         handle.clear(PROGRESS);
         return Ok(known.clone());
     }
+    options.quota(&tasks.view()).take(offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add))?;
     let download = tasks.downloads.join(&tasks.remotes, &tasks.spawner, wanted, &offer);
     let facts = download.end(|text| handle.progress(PROGRESS, text)).await?;
     let fingerprint = facts.fingerprint.clone();
@@ -157,6 +167,7 @@ pub async fn add(tasks: &TaskContext, facts: ImageFacts, offer: &Offer, options:
         auto_update: options.auto_update,
         update_source: options.source.clone(),
         profiles: options.profiles.clone(),
+        tenant: options.tenant.clone(),
     };
     let added = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
     // If the outcome is unknown, the image may have been added, so its files are kept.
@@ -222,6 +233,7 @@ pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> 
         profiles: old.profiles.clone(),
         last_used_at: old.last_used_at,
         source: Some(source),
+        tenant: old.tenant.clone(),
         ..ImageOptions::of(old.project.clone())
     };
     let newer = pull(tasks, &wanted, &options, handle).await?;

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod backup_target;
 mod configuration;
+mod downtime;
 mod failover;
 mod progress;
 mod root;

@@ -266,7 +266,9 @@ async fn a_running_container_runs_at_its_target() {
     let moves = json!({"migration": true, "live": true, "max_downtime_ms": 500});
     let ended = client.done(client.post("/1.0/instances/a?target=node2", moves).await).await;
     let reported = |key: &str| ended.metadata.as_ref().and_then(|metadata| metadata.get(key)?.as_u64());
-    assert!(reported("downtime_ms").is_some(), "{ended:?}");
+    for key in ["downtime_ms", "shutdown_ms", "last_copy_ms", "start_ms"] {
+        assert!(reported(key).is_some(), "{key}: {ended:?}");
+    }
     assert_eq!(reported("rounds"), Some(3));
     let moved = client.get("/1.0/instances/a").await.ok();
     assert_eq!((&moved["location"], &moved["status"]), (&json!("node2"), &json!("Running")));

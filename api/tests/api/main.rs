@@ -44,6 +44,7 @@ mod stored;
 mod stores;
 mod streams;
 mod targets;
+mod tenants;
 mod uninitialized;
 mod values;
 mod volatile;

@@ -184,7 +184,7 @@ async fn users_keep_their_volume_under_every_name() {
     attach(client, "data").await.ok();
     assert_eq!(client.get(DATA).await.ok()["used_by"], json!(["/1.0/instances/c1"]));
     assert!(client.get("/1.0/storage-pools/default").await.ok()["used_by"].to_string().contains(DATA));
-    assert_eq!(client.delete(DATA).await.error(400), "The storage volume is still in use");
+    assert_eq!(client.delete(DATA).await.error(400), "The storage volume is still in use: detach it from instance c1");
     let wanted = json!({"name": "data", "pool": "fast"});
     assert!(client.post(DATA, wanted.clone()).await.error(400).contains("c1"), "it runs");
 

@@ -9,7 +9,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::warning::{Cause, Kind, Status, Warning};
 use basalt_model::{InstanceId, NodeId, ProjectName, StateView, Timestamp, VolumeId};
 use basalt_scheduler::snapshot_name;
-use basalt_scheduler::snapshot_schedule::are_allowed;
+use basalt_scheduler::snapshot_schedule::{are_allowed, is_at_limit};
 
 use crate::backup_schedule::are_blocked;
 
@@ -116,6 +116,12 @@ impl Owner<'_> {
             let project = self.project;
             return Some(format!(
                 "project {project} blocks snapshots: set restricted.snapshots=allow, or unset {SNAPSHOTS_SCHEDULE}"
+            ));
+        }
+        if is_at_limit(view, self.project) {
+            let project = self.project;
+            return Some(format!(
+                "project {project} has reached limits.snapshots: delete some, set snapshots.expiry, or raise the limit"
             ));
         }
         let (name, expiry, is_active) = match view.instances.get(&InstanceId(self.id.0)) {

@@ -68,7 +68,7 @@ impl ClusterState {
             scope => {
                 // Limits apply to the state after the change; a refused change must be undone completely.
                 let before = self.clone();
-                let outcome = change.apply(self).and_then(|()| limits::check(self, &scope));
+                let outcome = change.apply(self).and_then(|()| limits::check(&before, self, &scope));
                 if outcome.is_err() {
                     *self = before;
                 }

@@ -5,8 +5,9 @@
 //! in `command.rs`; if it has configuration keys, also a file in `keys/` and a row in `keys.rs`.
 
 use crate::instance::Devices;
+use crate::level::LEVEL_10;
 use crate::rejected::Outcome;
-use crate::{ClusterState, ProjectName};
+use crate::{ClusterState, ProjectName, VolumeId};
 
 /// A command for one kind of object. Only what most kinds share has a default: a new kind must not compile until it
 /// defines the rest.
@@ -18,8 +19,7 @@ pub(crate) trait Change {
     /// Returns the lowest feature level at which all members know the command, apart from its devices.
     fn feature_level(&self) -> u32;
 
-    /// Returns the projects whose limits the command could violate. Only commands that add or change a spec can do
-    /// that.
+    /// Returns the projects whose limits the command could violate.
     fn scope(&self, _state: &ClusterState) -> Scope {
         Scope::Nothing
     }
@@ -46,6 +46,20 @@ pub(crate) enum Scope {
     One(ProjectName),
     /// All projects that use the profiles of this one.
     Profiles(ProjectName),
+    /// A project that stores more, while its configuration stays the same: only its quotas are checked.
+    Stored(ProjectName),
+}
+
+impl Scope {
+    /// Returns the scope of a command that adds snapshots or backups to a volume.
+    pub(crate) fn stored(state: &ClusterState, volume: impl Into<VolumeId>) -> Self {
+        state.owning_project(volume.into()).map_or(Scope::Nothing, |project| Scope::stored_in(state, project))
+    }
+
+    /// Returns the scope of a command that adds snapshots, backups or images to a project.
+    pub(crate) fn stored_in(state: &ClusterState, project: &ProjectName) -> Self {
+        if state.feature_level >= LEVEL_10 { Scope::Stored(project.clone()) } else { Scope::Nothing }
+    }
 }
 
 /// An object that a project holds.

@@ -117,6 +117,10 @@ pub struct Image {
     /// Profiles for instances that specify none; `None` means the default profile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profiles: Option<Vec<ProfileName>>,
+    /// Level 10: the project in which a restricted client added the image. It differs from `project` if that project shares
+    /// the images of the default project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<ProjectName>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
@@ -128,6 +132,11 @@ impl Image {
     /// Returns the key of the image.
     pub fn id(&self) -> ImageKey {
         ImageKey { project: self.project.clone(), name: self.fingerprint.clone() }
+    }
+
+    /// Returns the project whose quotas and restrictions apply to the image.
+    pub fn charged_to(&self) -> &ProjectName {
+        self.tenant.as_ref().unwrap_or(&self.project)
     }
 
     /// Whether the image has settings that members of feature level 1 do not know.

@@ -35,6 +35,7 @@ pub mod invariant;
 pub mod member;
 pub mod microvm;
 pub mod network;
+mod new_snapshots;
 pub mod pool;
 pub mod port;
 pub mod profile;

@@ -7,33 +7,44 @@
 //! If a project limits a resource, each of its instances must declare an amount, itself or through a profile, and in
 //! absolute figures: a share of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if the
 //! project limits those of disks. Limits apply to declared amounts, not to actual usage.
+//!
+//! From feature level 10, images and standby copies count as disk space, so an upgrade can leave a project over its limit.
+//! Such a project may make every change that does not add to the excess.
 
+mod stored;
+
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use crate::device::Root;
 use crate::instance::{Instance, Kind};
 use crate::keys::{instance, project};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::limit::{self, Cpu, Memory};
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::volume::{Origin, Stage, Volume};
-use crate::{ClusterState, PoolName, ProjectName};
+use crate::{ClusterState, PoolName, ProjectName, Rejected, VolumeId};
 
 /// Resources that projects can limit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
+    /// Backups that can be downloaded as files.
+    Backups,
     Containers,
     Cpu,
-    /// Bytes of root disks and storage volumes, in all pools.
+    /// Bytes of root disks, storage volumes and their standby copies in all pools, and of images.
     Disk,
-    /// Bytes of root disks and storage volumes in one pool.
+    /// Bytes of root disks, storage volumes and their standby copies in one pool.
     DiskIn(PoolName),
+    /// Bytes.
+    Images,
     Instances,
     /// Bytes.
     Memory,
     Networks,
     Processes,
+    Snapshots,
     VirtualMachines,
 }
 
@@ -48,14 +59,17 @@ impl Resource {
     /// Returns the API name. The configuration key is `limits.<name>`, except for pools.
     pub fn word(&self) -> String {
         match self {
+            Resource::Backups => "backups".into(),
             Resource::Containers => "containers".into(),
             Resource::Cpu => "cpu".into(),
             Resource::Disk => "disk".into(),
             Resource::DiskIn(pool) => format!("disk.{pool}"),
+            Resource::Images => "images".into(),
             Resource::Instances => "instances".into(),
             Resource::Memory => "memory".into(),
             Resource::Networks => "networks".into(),
             Resource::Processes => "processes".into(),
+            Resource::Snapshots => "snapshots".into(),
             Resource::VirtualMachines => "virtual-machines".into(),
         }
     }
@@ -70,13 +84,16 @@ impl Resource {
 
     fn of_key(key: &str) -> Option<Self> {
         Some(match key.strip_prefix("limits.")? {
+            "backups" => Resource::Backups,
             "containers" => Resource::Containers,
             "cpu" => Resource::Cpu,
             "disk" => Resource::Disk,
+            "images" => Resource::Images,
             "instances" => Resource::Instances,
             "memory" => Resource::Memory,
             "networks" => Resource::Networks,
             "processes" => Resource::Processes,
+            "snapshots" => Resource::Snapshots,
             "virtual-machines" => Resource::VirtualMachines,
             other => Resource::DiskIn(PoolName::new(other.strip_prefix("disk.pool.")?).ok()?),
         })
@@ -84,7 +101,12 @@ impl Resource {
 
     /// Whether amounts are in bytes.
     fn bytes(&self) -> bool {
-        matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Memory)
+        matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Memory)
+    }
+
+    /// Whether use can rise without a check: by an upgrade, or when a failed operation brings back what it was to replace.
+    fn may_be_exceeded(&self) -> bool {
+        matches!(self, Resource::Backups | Resource::Disk | Resource::DiskIn(_) | Resource::Snapshots)
     }
 
     fn text(&self, amount: u64) -> String {
@@ -98,12 +120,15 @@ impl Resource {
     fn declared_by(&self) -> String {
         match self {
             Resource::Disk | Resource::DiskIn(_) => "the size of its root disk".into(),
-            Resource::Containers
+            Resource::Backups
+            | Resource::Containers
             | Resource::Cpu
+            | Resource::Images
             | Resource::Instances
             | Resource::Memory
             | Resource::Networks
             | Resource::Processes
+            | Resource::Snapshots
             | Resource::VirtualMachines => self.key(),
         }
     }
@@ -126,7 +151,7 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
         Resource::Instances => one(true),
         Resource::Containers => one(instance.spec.kind == Kind::Container),
         Resource::VirtualMachines => one(instance.spec.kind == Kind::VirtualMachine),
-        Resource::Networks => Demand::Of(0),
+        Resource::Backups | Resource::Images | Resource::Networks | Resource::Snapshots => Demand::Of(0),
         Resource::Cpu => match value(instance::LIMITS_CPU.name()).map(limit::parse_cpu) {
             Some(Ok(Cpu::Count(count))) => Demand::Of(u64::from(count)),
             Some(Ok(Cpu::Set(_))) => Demand::Relative("a set of CPUs; it must be a count"),
@@ -155,6 +180,7 @@ fn root(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)>
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
     // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
     let size = size.filter(|size| *size > 0 || state.feature_level < LEVEL_9);
+    let size = size.map(|size| size.saturating_mul(1 + stored::standbys(state, instance)));
     Some((pool, size.map_or(Demand::Unset, Demand::Of)))
 }
 
@@ -178,12 +204,15 @@ fn counts(volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
         Resource::DiskIn(pool) => volume.pool == *pool,
-        Resource::Containers
+        Resource::Backups
+        | Resource::Containers
         | Resource::Cpu
+        | Resource::Images
         | Resource::Instances
         | Resource::Memory
         | Resource::Networks
         | Resource::Processes
+        | Resource::Snapshots
         | Resource::VirtualMachines => false,
     };
     let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready) && volume.origin != Origin::Abandoned;
@@ -201,10 +230,60 @@ fn volumes<'a>(
 
 /// Returns what a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only the larger one
 /// of it and its copy counts: a project that has used up its limit can still move what it has.
-fn added(state: &ClusterState, volume: &Volume, resource: &Resource) -> Option<u64> {
-    let source = volume.copies().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source));
+fn added(
+    state: &ClusterState,
+    volume: &Volume,
+    resource: &Resource,
+    standbys: &BTreeMap<VolumeId, u64>,
+) -> Option<u64> {
+    let source = stored::predecessor(state, volume);
+    let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
     let source = source.filter(|source| counts(source, &volume.project, resource));
-    Some(volume.size()?.saturating_sub(source.and_then(Volume::size).unwrap_or_default()))
+    Some(volume.size()?.saturating_sub(source.and_then(Volume::size).unwrap_or_default()).saturating_mul(copies))
+}
+
+/// Use of one resource in a project.
+struct Usage {
+    used: u64,
+    /// A refusal for each instance or volume that declares no amount, and therefore counts as zero.
+    undeclared: Vec<Rejected>,
+}
+
+fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage {
+    let name = &project.name;
+    let mut used = match resource {
+        Resource::Backups => stored::backups(state, name),
+        Resource::Disk | Resource::Images => stored::images(state, name),
+        Resource::Networks => networks(state, name),
+        Resource::Snapshots => stored::snapshots(state, name),
+        Resource::Containers
+        | Resource::Cpu
+        | Resource::DiskIn(_)
+        | Resource::Instances
+        | Resource::Memory
+        | Resource::Processes
+        | Resource::VirtualMachines => 0,
+    };
+    let mut undeclared = Vec::new();
+    for instance in instances(state, name) {
+        match demand(state, instance, resource) {
+            Demand::Of(amount) => used = used.saturating_add(amount),
+            Demand::Unset => undeclared.push(open(project, resource, instance, "does not set it")),
+            Demand::Relative(what) => undeclared.push(open(project, resource, instance, &format!("sets {what}"))),
+        }
+    }
+    let standbys = LazyCell::new(|| stored::volume_standbys(state, name));
+    for volume in volumes(state, name, resource) {
+        match added(state, volume, resource, &standbys) {
+            Some(amount) => used = used.saturating_add(amount),
+            None => {
+                let (of, name) = (name.as_str(), volume.name.as_str());
+                let why = format!("project {of:?} is limited, so storage volume {name:?} must have a size");
+                undeclared.push(invalid(&resource.key(), why));
+            }
+        }
+    }
+    Usage { used, undeclared }
 }
 
 fn instances<'a>(state: &'a ClusterState, project: &'a ProjectName) -> impl Iterator<Item = &'a Instance> {
@@ -216,13 +295,16 @@ fn instances<'a>(state: &'a ClusterState, project: &'a ProjectName) -> impl Iter
 pub fn shares(state: &ClusterState, project: &Project) -> BTreeMap<Resource, Share> {
     let limits = limits(project);
     let always = [
+        Resource::Backups,
         Resource::Containers,
         Resource::Cpu,
         Resource::Disk,
+        Resource::Images,
         Resource::Instances,
         Resource::Memory,
         Resource::Networks,
         Resource::Processes,
+        Resource::Snapshots,
         Resource::VirtualMachines,
     ];
     let mut shares: BTreeMap<Resource, Share> = always.into_iter().map(|r| (r, Share::default())).collect();
@@ -230,17 +312,15 @@ pub fn shares(state: &ClusterState, project: &Project) -> BTreeMap<Resource, Sha
         shares.entry(resource).or_default().limit = Some(limit);
     }
     for (resource, share) in &mut shares {
-        let of = |instance: &Instance| match demand(state, instance, resource) {
-            Demand::Of(amount) => amount,
-            Demand::Unset | Demand::Relative(_) => 0,
-        };
-        let volumes = volumes(state, &project.name, resource).filter_map(|volume| added(state, volume, resource));
-        share.used = instances(state, &project.name).map(of).chain(volumes).fold(0, u64::saturating_add);
-        if *resource == Resource::Networks {
-            share.used = networks(state, &project.name);
-        }
+        share.used = usage(state, project, resource).used;
     }
     shares
+}
+
+/// Returns how much more of a resource a project may use; `None` if it is unlimited.
+pub fn remaining(state: &ClusterState, project: &ProjectName, resource: &Resource) -> Option<u64> {
+    let project = state.projects.get(project)?;
+    Some(limits(project).get(resource)?.saturating_sub(usage(state, project, resource).used))
 }
 
 /// Whether a project has any limit.
@@ -253,40 +333,59 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
     limits(project).get(&Resource::DiskIn(pool.clone())) == Some(&0)
 }
 
-/// Checks the amounts that a project's instances declare against its limits.
+/// Checks a project against its limits, after a change from the state `before`.
 ///
 /// # Errors
 /// The first limit that is exceeded, with its value and the resulting use; or the instance that does not declare a
 /// limited resource.
-pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
+pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
-        let mut used = match resource {
-            Resource::Networks => networks(state, &project.name),
-            _ => 0,
-        };
-        for instance in instances(state, &project.name) {
-            used = match demand(state, instance, &resource) {
-                Demand::Of(amount) => used.saturating_add(amount),
-                Demand::Unset => return Err(open(project, &resource, instance, "does not set it")),
-                Demand::Relative(what) => return Err(open(project, &resource, instance, &format!("sets {what}"))),
-            };
+        let Usage { used, undeclared } = usage(state, project, &resource);
+        if used <= limit && undeclared.is_empty() {
+            continue;
         }
-        for volume in volumes(state, &project.name, &resource) {
-            let (of, name) = (project.name.as_str(), volume.name.as_str());
-            let open = || format!("project {of:?} is limited, so storage volume {name:?} must have a size");
-            let more = added(state, volume, &resource).ok_or_else(|| invalid(&resource.key(), open()))?;
-            used = used.saturating_add(more);
+        let tolerated = tolerated(before, &project.name, &resource, limit);
+        if let Some(refusal) = undeclared.into_iter().find(|refusal| !tolerated.undeclared.contains(refusal)) {
+            return Err(refusal);
         }
-        if used > limit {
+        if used > limit.max(tolerated.used) {
             let (limit, used) = (resource.text(limit), resource.text(used));
-            let why = format!("project {:?} is limited to {limit}, and would use {used}", project.name.as_str());
+            let (name, advice) = (project.name.as_str(), advice(state, &resource));
+            let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
             return Err(invalid(&resource.key(), why));
         }
     }
     Ok(())
 }
 
-fn open(project: &Project, resource: &Resource, instance: &Instance, what: &str) -> crate::Rejected {
+/// Returns the use that a project may keep regardless of `limit`: what it had before, unless the limit is new or lower.
+fn tolerated(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
+    let project = before.projects.get(project).filter(|project| {
+        before.feature_level >= LEVEL_10
+            && resource.may_be_exceeded()
+            && limits(project).get(resource).is_some_and(|former| *former <= limit)
+    });
+    project.map_or_else(|| Usage { used: 0, undeclared: Vec::new() }, |project| usage(before, project, resource))
+}
+
+/// Returns the end of the refusal for an exceeded limit.
+fn advice(state: &ClusterState, resource: &Resource) -> &'static str {
+    match resource {
+        _ if state.feature_level < LEVEL_10 => "",
+        Resource::Disk => ", counting images and standby copies: free some space, or raise the limit",
+        Resource::DiskIn(_) => ", counting standby copies: free some space, or raise the limit",
+        Resource::Backups | Resource::Images | Resource::Snapshots => ": delete some, or raise the limit",
+        Resource::Containers
+        | Resource::Cpu
+        | Resource::Instances
+        | Resource::Memory
+        | Resource::Networks
+        | Resource::Processes
+        | Resource::VirtualMachines => "",
+    }
+}
+
+fn open(project: &Project, resource: &Resource, instance: &Instance, what: &str) -> Rejected {
     let must = resource.declared_by();
     let why = format!(
         "project {:?} is limited, so each instance must set {must} (or a profile of it): instance {:?} {what}",

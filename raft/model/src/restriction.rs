@@ -7,6 +7,7 @@
 
 mod devices;
 mod ids;
+mod imposed;
 mod networks;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ pub use networks::uplink_subnet;
 const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 const UPLINKS: &str = project::RESTRICTED_NETWORKS_UPLINKS.name();
 const PATHS: &str = project::RESTRICTED_DEVICES_DISK_PATHS.name();
+const TARGETS: &str = project::RESTRICTED_BACKUPS_TARGETS.name();
 
 /// Container keys that reach beyond what Basalt itself sets up.
 const LOWLEVEL: &[&str] = &[
@@ -97,6 +99,11 @@ pub fn groups(project: &Project) -> Option<BTreeSet<GroupName>> {
     )
 }
 
+/// Returns the only servers from which the project may download images; `None` for all.
+pub fn image_servers(project: &Project) -> Option<BTreeSet<String>> {
+    Some(list(project, project::RESTRICTED_IMAGES_SERVERS.name())?.map(str::to_owned).collect())
+}
+
 /// Whether the project may use a network, or a bridge of the host.
 pub fn opens_network(project: &Project, network: &str) -> bool {
     list(project, NETWORKS).is_none_or(|mut open| open.any(|name| name == network))
@@ -141,8 +148,8 @@ fn opens_uplink(project: &Project, uplink: &str) -> bool {
     !restricted(project) || named()
 }
 
-/// Checks the instances, profiles and networks of a project against its restrictions. Networks of the default project
-/// are exempt: they belong to the cluster's operators.
+/// Checks the instances, profiles, volumes and networks of a project against its restrictions. Networks of the default
+/// project are exempt: they belong to the cluster's operators.
 ///
 /// # Errors
 /// Names the restriction, and the owner of the key or device that violates it.
@@ -162,6 +169,10 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
         // Profiles were checked above; this checks what the instance adds to them.
         let what = format!("instance {:?}", instance.name.as_str());
         check_one(state, project, &what, (&instance.spec.config, &instance.spec.devices))?;
+        imposed::check(state, project, instance)?;
+    }
+    for volume in state.volumes.values().filter(|v| v.project == project.name && v.holds_name()) {
+        check_backup_target(project, &format!("storage volume {:?}", volume.name.as_str()), &volume.config)?;
     }
     for network in state.networks.values().filter(|n| n.project == project.name) {
         if let Some(uplink) = network.uplink().filter(|uplink| !state.may_lead_out(&project.name, &uplink.name)) {
@@ -208,7 +219,21 @@ fn check_one(state: &ClusterState, project: &Project, owner: &str, (config, devi
             return refuse(&key, format!("device {name:?}"));
         }
     }
-    Ok(())
+    if instance::REPLICATION_TARGETS.of(config) > 0 && blocks(project, &project::RESTRICTED_REPLICATION) {
+        return refuse(project::RESTRICTED_REPLICATION.name(), instance::REPLICATION_TARGETS.name().into());
+    }
+    check_backup_target(project, owner, config)
+}
+
+/// Checks `backups.target`, which instances, profiles and volumes have alike.
+fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outcome {
+    let key = instance::BACKUPS_TARGET;
+    let (Some(target), Some(mut allowed)) = (key.text(config), list(project, TARGETS)) else { return Ok(()) };
+    if allowed.any(|name| name == target) {
+        return Ok(());
+    }
+    let (name, allowed) = (project.name.as_str(), word(project, TARGETS));
+    Err(invalid(TARGETS, format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}")))
 }
 
 #[cfg(test)]

@@ -124,6 +124,7 @@ pub fn image(digit: &str) -> Image {
         cached: false,
         auto_update: false,
         update_source: None,
+        tenant: None,
         profiles: None,
     }
 }

@@ -17,7 +17,7 @@ use crate::snapshot::Snapshot;
 use crate::volume::Volume;
 use crate::{
     AclKey, AliasKey, AliasName, ClusterState, ImageKey, InstanceId, InstanceName, MemberName, NetworkKey, NetworkName,
-    NodeId, PeerName, PoolName, ProjectName, SetKey, SnapshotId, SnapshotName, Version, keys,
+    NodeId, PeerName, PoolName, ProjectName, SetKey, SnapshotId, SnapshotName, Version, VolumeId, keys,
 };
 
 /// Snapshot of the state at one version. Cheap to clone; never changes.
@@ -83,6 +83,12 @@ impl ClusterState {
         self.snapshots_of(id).find(|s| s.is_ready() && s.name == *name)
     }
 
+    /// Returns the project of a storage volume, or of the instance whose root volume this is.
+    pub(crate) fn owning_project(&self, id: VolumeId) -> Option<&ProjectName> {
+        let of_instance = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.project);
+        of_instance.or_else(|| self.volumes.get(&id).map(|volume| &volume.project))
+    }
+
     /// Returns the member with this name.
     pub fn member_named(&self, name: &MemberName) -> Option<&Member> {
         self.members.values().find(|m| m.name == *name)
@@ -108,9 +114,16 @@ impl ClusterState {
         config
     }
 
+    /// Returns the devices that the guest gets: the configured ones, with the limits and filters that its project imposes.
+    pub fn expanded_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
+        let mut devices = self.configured_devices(project, spec);
+        self.impose(project, &mut devices);
+        devices
+    }
+
     /// Returns the instance's devices, merged over those of its profiles. A device replaces one of the same name
     /// entirely.
-    pub fn expanded_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
+    pub(crate) fn configured_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
         let mut devices = Devices::new();
         for profile in self.profiles_of(project, spec) {
             devices.extend(profile.devices.iter().map(|(k, v)| (k.clone(), v.clone())));
@@ -164,7 +177,7 @@ impl ClusterState {
 
     /// Returns the name and properties of the instance's root disk, as written by the user.
     pub fn root_device(&self, project: &ProjectName, spec: &Spec) -> Option<(String, Config)> {
-        self.expanded_devices(project, spec).into_iter().find(|(_, properties)| device::is_root(properties))
+        self.configured_devices(project, spec).into_iter().find(|(_, properties)| device::is_root(properties))
     }
 
     /// Returns the pool of the instance's root disk.

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
+mod stored;
+mod tenants;
+
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, ProjectCommand};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::level::LEVEL_9;

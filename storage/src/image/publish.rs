@@ -60,7 +60,7 @@ impl ImageStore {
         let disk = match disk_of(&view).map_err(|error| Error::io("volume", "look for disk", error))? {
             Some(raw) => {
                 let packed = import.temporary_file("disk");
-                qcow2::pack(runner, &raw, &packed.0).await?;
+                super::reserve::guard(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
                 Some(packed)
             }
             None => None,
@@ -70,7 +70,8 @@ impl ImageStore {
         let pack = spawn_blocking("pack image", move || pack(&view, disk.as_ref(), &publication, &progress, chunks));
         let store = async {
             while let Some(chunk) = made.recv().await {
-                import.write(&chunk).await?;
+                // The packer would wait forever for space in the channel.
+                import.write(&chunk).await.inspect_err(|_| made.close())?;
             }
             Ok::<_, Error>(())
         };

@@ -25,10 +25,12 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
 
-use super::{ImageFiles, Limits, scan};
+use super::{ImageFiles, Limits, reserve, scan};
 use crate::Error;
 
 const IMPORT: &str = "import-";
+/// Bytes of an upload between two checks of the free space.
+const CHECK: u64 = 1 << 20;
 
 /// Result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +80,7 @@ impl ImageStore {
         let temp = self.inner.dir.join(format!("{IMPORT}{}-{number}", std::process::id()));
         let file = create(&temp).await?;
         let metadata = TemporaryFile(temp);
-        Ok(Import { store: self.clone(), hash: Sha256::new(), size: 0, file, metadata, rootfs: None })
+        Ok(Import { store: self.clone(), hash: Sha256::new(), size: 0, checked: 0, file, metadata, rootfs: None })
     }
 
     /// The archives of an image, if this member holds it.
@@ -119,6 +121,10 @@ impl ImageStore {
         Ok(names.into_iter().filter_map(|name| Fingerprint::new(name).ok()).collect())
     }
 
+    pub(super) fn directory(&self) -> &Path {
+        &self.inner.dir
+    }
+
     fn files(&self, fp: &Fingerprint) -> ImageFiles {
         let metadata = self.inner.dir.join(fp.as_str());
         let rootfs = Some(self.inner.dir.join(format!("{fp}.rootfs")));
@@ -138,6 +144,8 @@ pub struct Import {
     store: ImageStore,
     hash: Sha256,
     size: u64,
+    /// Size up to which the disk had space at the last check.
+    checked: u64,
     file: tokio::fs::File,
     /// Renamed into place at the end.
     metadata: TemporaryFile,
@@ -149,6 +157,10 @@ impl Import {
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
+        if self.size > self.checked {
+            reserve::check(self.store.directory(), bytes.len() as u64 + CHECK).await?;
+            self.checked = self.size + CHECK;
+        }
         self.file.write_all(bytes).await.map_err(|error| failed(&self.store.inner.dir, "write upload", error))
     }
 

@@ -210,16 +210,22 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     }
     let operation = client.move_instance(&args.name, &wanted).await?;
     let ended = context.follow(&client, &operation, &format!("Moving {}", args.name)).await?;
-    match ended.metadata.as_ref().and_then(|metadata| metadata.get("downtime_ms")?.as_u64()) {
-        Some(down) => context.say(moved(&wanted.name, down, args.max_downtime)),
+    let millis = |key: &str| ended.metadata.as_ref()?.get(key)?.as_u64();
+    let parts = || Some([millis("shutdown_ms")?, millis("last_copy_ms")?, millis("start_ms")?]);
+    match millis("downtime_ms") {
+        Some(down) => context.say(moved(&wanted.name, down, parts(), args.max_downtime)),
         None => Ok(()),
     }
 }
 
-/// Says how many milliseconds an instance was `down` while it was moved, and why that can be more than `allowed`.
-fn moved(name: &str, down: u64, allowed: Option<u64>) -> String {
-    let seconds = Duration::from_millis(down).as_secs_f64();
-    let mut reported = format!("Moved {name}, which was down for {seconds:.1} s");
+/// Says how many milliseconds an instance was `down` while it was moved, and why that can be more than `allowed`. Only
+/// a restart has `parts`.
+fn moved(name: &str, down: u64, parts: Option<[u64; 3]>, allowed: Option<u64>) -> String {
+    let seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
+    let mut reported = format!("Moved {name}, which was down for {}", seconds(down));
+    if let Some([shutdown, copy, start]) = parts.map(|parts| parts.map(seconds)) {
+        reported = format!("{reported} (shutdown {shutdown}, last copy {copy}, start {start}), plus the time to boot");
+    }
     if allowed.is_some_and(|allowed| down > allowed) {
         reported.push_str(
             ". That is more than --max-downtime, which relies on estimates: for a container, the duration of its \
@@ -241,10 +247,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_parts_of_the_downtime_are_printed() {
+        let reported = moved("c2", 2500, Some([2000, 200, 300]), None);
+        assert!(reported.contains("2.5 s (shutdown 2.0 s, last copy 0.2 s, start 0.3 s)"), "{reported}");
+    }
+
+    #[test]
     fn a_longer_downtime_than_allowed_is_explained() {
         let short = "Moved c2, which was down for 2.5 s";
-        assert_eq!([None, Some(2500)].map(|allowed| moved("c2", 2500, allowed)), [short, short]);
-        let reported = moved("c2", 2500, Some(1000));
+        assert_eq!([None, Some(2500)].map(|allowed| moved("c2", 2500, None, allowed)), [short, short]);
+        let reported = moved("c2", 2500, None, Some(1000));
         assert!(reported.starts_with(short) && reported.contains("more than --max-downtime"), "{reported}");
     }
 }

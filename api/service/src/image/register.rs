@@ -32,7 +32,7 @@ pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) 
         profiles: image::profiles(call, post.profiles.as_deref())?,
         expires_at: expires_at.filter(|at| *at != basalt_model::Timestamp::NEVER),
         source: source.cloned(),
-        ..ImageOptions::of(call.image_project()?)
+        ..call.image_options()?
     })
 }
 

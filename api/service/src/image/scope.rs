@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use basalt_model::ProjectName;
 use basalt_model::image::Image;
+use basalt_model::level::LEVEL_10;
 
 use crate::call::Call;
 use crate::error::Error;
+use crate::pull::ImageOptions;
 
 /// Images that a request covers.
 #[derive(Debug)]
@@ -26,6 +28,12 @@ impl Scope {
 }
 
 impl Call {
+    /// Returns the default options for an image that this request adds.
+    pub fn image_options(&self) -> Result<ImageOptions, Error> {
+        let tenant = Some(self.project()?).filter(|_| !self.who.full() && self.view.feature_level >= LEVEL_10);
+        Ok(ImageOptions { tenant, ..ImageOptions::of(self.image_project()?) })
+    }
+
     /// Returns the images of the request's project. A caller that may not see the project gets only its public images.
     /// To such a caller, a project that does not exist looks like one that shares the images of the default project.
     ///

@@ -36,7 +36,7 @@ pub(crate) fn requests(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions
         // An image named by its fingerprint never changes.
         auto_update: keep && wanted.name == wanted.source.alias && Fingerprint::new(wanted.name.as_str()).is_err(),
         source: Some(wanted.source.clone()),
-        ..ImageOptions::of(call.image_project()?)
+        ..call.image_options()?
     })
 }
 

@@ -5,8 +5,6 @@ pub mod plan;
 pub(crate) mod receive;
 pub(crate) mod send;
 
-use std::time::Duration;
-
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, MovePlan, Phase, Spec};
 use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
@@ -16,7 +14,7 @@ use basalt_model::target::Target;
 use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
 use basalt_port::Downtime;
 use basalt_types::instance::Rename;
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 use super::{adapt, new_instance, stopped};
 use crate::call::Call;
@@ -132,7 +130,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
         if let Some(landing) = landing
             && let Some(down) = end(&call, (instance.id, landing), live, &handle).await?
         {
-            result.insert("downtime_ms".to_owned(), json!(u64::try_from(down.as_millis()).unwrap_or(u64::MAX)));
+            result.extend(down);
             if let Some(rounds) = wait::rounds(&call.tasks, instance.id).await {
                 result.insert("rounds".to_owned(), json!(rounds));
             }
@@ -170,13 +168,13 @@ async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Opt
     Ok(given.filter(|landing| *landing > instance.pending.highest_epoch))
 }
 
-/// Waits for the end of a move. Returns how long the guest was down, if it was `live`.
+/// Waits for the end of a move. Returns metadata on the downtime, if the move was `live`.
 async fn end(
     call: &Call,
     (id, landing): (InstanceId, Epoch),
     live: bool,
     handle: &Handle,
-) -> Result<Option<Duration>, Error> {
+) -> Result<Option<Map<String, Value>>, Error> {
     let cancelled = live.then(|| Cancelled::new(call, id, landing));
     let moved = wait::moved(&call.tasks, (id, landing), live, handle).await;
     cancelled.into_iter().for_each(Cancelled::over);

@@ -3,7 +3,7 @@
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, keys, restriction};
+use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp};
 use basalt_port::clock;
 use basalt_scheduler::snapshot_name;
 use basalt_types::instance::{Rename, SnapshotPost, SnapshotPut};
@@ -46,12 +46,6 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
     let instance = call.instance(&name)?;
     if body.stateful {
         memory::check(&call.view, &instance)?;
-    }
-    let project = call.view.projects.get(&instance.project);
-    let key = &keys::project::RESTRICTED_SNAPSHOTS;
-    if project.is_some_and(|p| restriction::blocks(p, key)) {
-        let project = instance.project.as_str();
-        return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow snapshots")));
     }
     refuse(wait::lost_owner(&call.view, &instance))?;
     let at = clock::now();

@@ -134,11 +134,25 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     }
     let volume = find::custom(&call, &place)?;
     refuse(wait::volume::lost_owner(&call.view, &volume))?;
-    call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id })).await?;
+    call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
+        .await
+        .map_err(|error| with_users(&call, volume.id, error))?;
     // Its owner removes it in any case.
     let _ = timeout(REMOVAL, wait::volume::gone(&call.tasks, volume.id)).await;
     call.happened("storage-volume-deleted", url(&volume), Some(&volume.project));
     outcome::done()
+}
+
+/// Adds the users of a volume to the refusal of its deletion. Apply cannot name them: it does not know which projects the
+/// caller may see.
+fn with_users(call: &Call, id: VolumeId, error: Error) -> Error {
+    let Error::Refused(why) = &error else { return error };
+    let name = |url: &String| {
+        let named = url.replace("/1.0/instances/", "instance ").replace("/1.0/profiles/", "profile ");
+        named.replace("?project=", " of project ")
+    };
+    let users: Vec<String> = call.seen(call.latest().volume_users(id)).iter().map(name).collect();
+    if users.is_empty() { error } else { Error::Refused(format!("{why}: detach it from {}", users.join(", "))) }
 }
 
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.

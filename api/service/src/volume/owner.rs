@@ -1,8 +1,8 @@
 //! Chooses the member that will own a volume. Instances need their volumes on the same member, so
-//! `restricted.cluster.groups` applies to both.
+//! `restricted.cluster.groups` and `restricted.cluster.target` apply to both.
 
-use basalt_model::NodeId;
-use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
+use basalt_model::keys::project::{RESTRICTED_CLUSTER_GROUPS, RESTRICTED_CLUSTER_TARGET};
+use basalt_model::{NodeId, restriction};
 
 use crate::call::Call;
 use crate::error::Error;
@@ -35,11 +35,21 @@ pub fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
 /// # Errors
 /// The project may not use it.
 pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
-    if call.who.full() || is_open(call, owner) {
-        Ok(())
-    } else {
-        Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")))
+    if call.who.full() {
+        return Ok(());
     }
+    if !is_open(call, owner) {
+        return Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")));
+    }
+    let (view, project, key) = (&call.view, call.project()?, &RESTRICTED_CLUSTER_TARGET);
+    // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
+    let has_instance = view.living_on(owner).any(|instance| instance.project == project);
+    if !has_instance && view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
+        return Err(Error::Forbidden(format!(
+            "{key}: the project may not choose this member: omit the target, or name the member of one of its instances"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the project of the request may use a member.

@@ -2,7 +2,7 @@
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Volume, VolumeSnapshot};
-use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, keys, restriction, snapshot};
+use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, snapshot};
 use basalt_port::clock;
 use basalt_scheduler::snapshot_name;
 use basalt_types::volume as wire;
@@ -76,12 +76,6 @@ fn tag(snapshot: &VolumeSnapshot) -> String {
 
 pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outcome {
     let volume = find::custom(&call, &place)?;
-    let project = call.view.projects.get(&volume.project);
-    let key = &keys::project::RESTRICTED_SNAPSHOTS;
-    if project.is_some_and(|project| restriction::blocks(project, key)) {
-        let project = volume.project.as_str();
-        return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow snapshots")));
-    }
     refuse(wait::volume::lost_owner(&call.view, &volume))?;
     let at = clock::now();
     let expires_at = match &body.expires_at {

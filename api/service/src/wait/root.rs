@@ -3,8 +3,10 @@
 use basalt_model::instance::{CopyOf, Instance, Intent, LiveStage, Phase};
 use basalt_model::{Epoch, InstanceId};
 use basalt_port::PortError;
-use tokio::time::{Duration, Instant};
+use serde_json::{Map, Value};
+use tokio::time::Instant;
 
+use super::downtime::Cutover;
 use super::{following, lost_owner, progress, put_off, settled, until};
 use crate::context::TaskContext;
 use crate::error::Error;
@@ -13,7 +15,7 @@ use crate::operation::Handle;
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "fs_progress";
 
-/// Waits until a move has ended. Returns how long the guest was down, if it was `live`.
+/// Waits until a move has ended. Returns metadata on the downtime, if the move was `live`.
 ///
 /// # Errors
 /// The instance was not moved, or is not running on the target.
@@ -22,22 +24,25 @@ pub async fn moved(
     (id, landing): (InstanceId, Epoch),
     live: bool,
     handle: &Handle,
-) -> Result<Option<Duration>, Error> {
-    let mut down = None;
+) -> Result<Option<Map<String, Value>>, Error> {
+    let mut cutover = Cutover::default();
     let moved = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
         if let Some(moving) = instance.placement.moving() {
-            if moving.stage().is_some_and(|stage| stage != LiveStage::Copying) && down.is_none() {
-                down = Some(Instant::now());
-                handle.commit();
+            if let Some(stage) = moving.stage().filter(|stage| *stage != LiveStage::Copying) {
+                if !cutover.has_begun() {
+                    handle.commit();
+                }
+                cutover.reach(stage, Instant::now());
             }
             handle.progress(PROGRESS, progress::migration(view, moving));
             // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
             return None;
         }
         let (_, epoch) = instance.placement.owner()?;
+        cutover.commit(Instant::now());
         Some(match (epoch >= landing, &instance.pending.move_failed) {
             (true, _) if live && !instance.settled() => {
                 handle.progress(PROGRESS, "Starting the instance");
@@ -46,13 +51,13 @@ pub async fn moved(
             (true, _)
                 if live
                     && instance.run.intent == Intent::Running
-                    && down.is_some()
+                    && cutover.has_begun()
                     && instance.phase() != Some(Phase::Running) =>
             {
                 let why = instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default();
                 Err(Error::Refused(format!("The instance was moved, but does not run there: {why}")))
             }
-            (true, _) => Ok(down.map(|begun| begun.elapsed())),
+            (true, _) => Ok(cutover.metadata(Instant::now())),
             (false, Some(why)) => Err(Error::Refused(format!("Failed moving instance: {why}"))),
             (false, None) => Err(Error::Refused("Failed moving instance: the move was aborted".into())),
         })

@@ -10,6 +10,7 @@ use basalt_port::secret::hex;
 use basalt_service::image::secret::{self, Bearer};
 use basalt_service::image::upload::keep;
 use basalt_service::image::{self, source};
+use basalt_service::image_quota::ImageQuota;
 use basalt_service::pull::ImageOptions;
 use basalt_service::spec;
 use basalt_types::image::Post;
@@ -20,7 +21,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method};
 use sha2::{Digest, Sha256};
 
-use crate::body::read_json;
+use crate::body::{discard, read_json};
 use crate::call::HttpCall;
 use crate::dialect;
 use crate::error::Error;
@@ -62,20 +63,29 @@ async fn post(call: HttpCall) -> Reply {
         return from_source(call, request.into_body()).await;
     }
     let mut upload = call.tasks.images.begin().await?;
-    let mut hash = fingerprint.is_some().then(Sha256::new);
-    if content_type.starts_with("multipart/form-data") {
-        split(request, upload.as_mut(), &mut hash).await?;
+    let mut received = Received { hash: fingerprint.is_some().then(Sha256::new), quota: requests.quota(&call.view) };
+    let (head, body) = request.into_parts();
+    let mut body = body.into_data_stream();
+    let stored = if content_type.starts_with("multipart/form-data") {
+        split(&head.headers, &mut body, upload.as_mut(), &mut received).await
     } else {
-        let mut body = request.into_body().into_data_stream();
         let first = body.next().await.transpose().map_err(|_| Error::invalid("body", "ended early"))?;
         let first = first.ok_or_else(|| Error::invalid("body", "is empty"))?;
         // Clients may send JSON without declaring it; no archive starts with a brace.
         if trusted && first.trim_ascii_start().starts_with(b"{") {
             return from_source(call, rest(first, body)).await;
         }
-        unified(first, body, upload.as_mut(), &mut hash).await?;
+        unified(first, &mut body, upload.as_mut(), &mut received).await
+    };
+    if let Err(error) = stored {
+        drop(upload);
+        // A client that is still sending would see a broken connection instead of the reason.
+        if matches!(error, Error::NoSpace(_)) || received.quota.take(0).is_err() {
+            discard(&mut body).await;
+        }
+        return Err(error);
     }
-    if let (Some(wanted), Some(hash)) = (&fingerprint, hash) {
+    if let (Some(wanted), Some(hash)) = (&fingerprint, received.hash) {
         let found = hex(&hash.finalize());
         if found != wanted.as_str() {
             return Err(Error::invalid("fingerprint", format!("does not match the image, which has {found}")));
@@ -152,22 +162,35 @@ fn requests(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error>
         properties,
         aliases: aliases.collect::<Result<_, _>>()?,
         profiles: image::profiles(call, profile_names(headers)?.as_deref())?,
-        ..ImageOptions::of(call.image_project()?)
+        ..call.image_options()?
     })
+}
+
+/// Accounts for the bytes of an upload.
+struct Received {
+    hash: Option<Sha256>,
+    quota: ImageQuota,
+}
+
+impl Received {
+    fn add(&mut self, chunk: &[u8]) -> Result<(), Error> {
+        if let Some(hash) = &mut self.hash {
+            hash.update(chunk);
+        }
+        self.quota.take(chunk.len() as u64)
+    }
 }
 
 async fn unified(
     first: Bytes,
-    mut body: BodyDataStream,
+    body: &mut BodyDataStream,
     upload: &mut dyn ImageUpload,
-    hash: &mut Option<Sha256>,
+    received: &mut Received,
 ) -> Result<(), Error> {
     let mut next = Some(Ok(first));
     while let Some(chunk) = next {
         let chunk = chunk.map_err(|_: axum::Error| Error::invalid("body", "ended early"))?;
-        if let Some(hash) = hash {
-            hash.update(&chunk);
-        }
+        received.add(&chunk)?;
         upload.metadata(chunk).await?;
         next = body.next().await;
     }
@@ -175,10 +198,14 @@ async fn unified(
 }
 
 /// Reads the parts `metadata`, then `rootfs` or `rootfs.img`: the fingerprint covers them in this order.
-async fn split(request: Request, upload: &mut dyn ImageUpload, hash: &mut Option<Sha256>) -> Result<(), Error> {
-    let (head, body) = request.into_parts();
-    let content_type = head.headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let chunks = body.into_data_stream().map(|chunk| chunk.map_err(|_| Error::invalid("body", "ended early")));
+async fn split(
+    headers: &HeaderMap,
+    body: &mut BodyDataStream,
+    upload: &mut dyn ImageUpload,
+    received: &mut Received,
+) -> Result<(), Error> {
+    let content_type = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let chunks = body.map(|chunk| chunk.map_err(|_| Error::invalid("body", "ended early")));
     let mut form = multipart::Reader::new(chunks, content_type, |why| Error::invalid("body", why))?;
     let mut parts = BTreeSet::new();
     while let Some(multipart::Part { name, .. }) = form.part().await? {
@@ -191,9 +218,7 @@ async fn split(request: Request, upload: &mut dyn ImageUpload, hash: &mut Option
             return Err(Error::invalid("body", format!("duplicate part {name:?}")));
         }
         while let Some(chunk) = form.chunk().await? {
-            if let Some(hash) = hash {
-                hash.update(&chunk);
-            }
+            received.add(&chunk)?;
             if rootfs { upload.rootfs(chunk).await? } else { upload.metadata(chunk).await? }
         }
     }

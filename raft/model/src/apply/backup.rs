@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::lookup::{add_tombstone, alive, available};
 use super::{Outcome, exists, not_found};
 use crate::backup::{Backup, Subject};
-use crate::change::{Change, Held};
+use crate::change::{Change, Held, Scope};
 use crate::command::BackupCommand;
 use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
@@ -26,6 +26,11 @@ impl Change for BackupCommand {
 
     fn feature_level(&self) -> u32 {
         LEVEL_9
+    }
+
+    fn scope(&self, state: &ClusterState) -> Scope {
+        let BackupCommand::Create { volume, .. } = self else { return Scope::Nothing };
+        Scope::stored(state, *volume)
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {

@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Outcome, exists, invalid, not_found};
-use crate::change::{Change, Held, Section};
+use crate::change::{Change, Held, Scope, Section};
 use crate::command::ImageCommand;
 use crate::image::{Alias, Edit, Image, own};
 use crate::instance::{Instance, Origin};
+use crate::level::LEVEL_10;
 use crate::{AliasKey, AliasName, ClusterState, Fingerprint, ImageKey, NodeId, ProjectName, Rejected, Timestamp};
 
 /// Number of images that a refusal names, and of digits by which it names those without an alias.
@@ -75,6 +76,7 @@ impl Change for ImageCommand {
         // Members of level 1 only know images of the default project.
         let of = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
+            ImageCommand::Add(image) if image.tenant.is_some() => LEVEL_10,
             ImageCommand::Add(image) if image.beyond_level_1() => 2,
             ImageCommand::Add(image) => of(&image.project),
             ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => of(&id.project),
@@ -83,6 +85,11 @@ impl Change for ImageCommand {
             ImageCommand::AddHolder { .. } | ImageCommand::DropHolder { .. } => 1,
             ImageCommand::Edit { .. } | ImageCommand::Expire { .. } => 2,
         }
+    }
+
+    fn scope(&self, state: &ClusterState) -> Scope {
+        let ImageCommand::Add(image) = self else { return Scope::Nothing };
+        Scope::stored_in(state, image.charged_to())
     }
 
     fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
@@ -203,6 +210,9 @@ fn known_member(state: &ClusterState, node: NodeId) -> Outcome {
 
 fn add(state: &mut ClusterState, image: &Image) -> Outcome {
     own::check(state, &image.project)?;
+    if let Some(gone) = image.tenant.as_ref().filter(|tenant| !state.projects.contains_key(*tenant)) {
+        return Err(not_found("project", gone));
+    }
     if state.images.contains_key(&image.id()) {
         return Err(exists("image", &image.fingerprint));
     }
@@ -280,5 +290,15 @@ pub(super) fn follow(state: &mut ClusterState, name: &ProjectName, to: &ProjectN
         state.aliases.remove(&alias.id());
         let alias = Alias { project: to.clone(), ..alias };
         state.aliases.insert(alias.id(), alias);
+    }
+}
+
+/// Updates the images that a tenant has added, after its project was renamed or removed.
+pub(super) fn change_tenant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
+    let added: Vec<Image> = state.images.values().filter(|i| i.tenant.as_ref() == Some(name)).cloned().collect();
+    for image in added {
+        // The tenant chose the server, and without its project nothing would restrict later downloads.
+        let auto_update = image.auto_update && to.is_some();
+        state.images.insert(image.id(), Image { tenant: to.cloned(), auto_update, ..image });
     }
 }

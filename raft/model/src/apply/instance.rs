@@ -136,6 +136,7 @@ impl Change for InstanceCommand {
                 Some(instance) => Scope::One(instance.project.clone()),
                 None => Scope::Nothing,
             },
+            InstanceCommand::Refresh { id, .. } | InstanceCommand::Receive { id, .. } => Scope::stored(state, *id),
             InstanceCommand::Place { .. }
             | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::Rename { .. }
@@ -148,8 +149,6 @@ impl Change for InstanceCommand {
             | InstanceCommand::AbortMove { .. }
             | InstanceCommand::Evacuate { .. }
             | InstanceCommand::AbortRebuild { .. }
-            | InstanceCommand::Refresh { .. }
-            | InstanceCommand::Receive { .. }
             | InstanceCommand::SetStandbys { .. }
             | InstanceCommand::SetRunAndMemory { .. } => Scope::Nothing,
         }

@@ -5,15 +5,17 @@ use crate::change::Scope;
 use crate::project::Project;
 use crate::{ClusterState, quota, restriction};
 
-/// Checks the state against limits and restrictions.
+/// Checks the state against limits and restrictions, after a change from `before`.
 ///
 /// # Errors
 /// Names the limit or restriction that is violated.
-pub(super) fn check(state: &ClusterState, scope: &Scope) -> Outcome {
-    let one = |project: &Project| quota::check(state, project).and_then(|()| restriction::check(state, project));
+pub(super) fn check(before: &ClusterState, state: &ClusterState, scope: &Scope) -> Outcome {
+    let one =
+        |project: &Project| quota::check(before, state, project).and_then(|()| restriction::check(state, project));
     match scope {
         Scope::Nothing => Ok(()),
         Scope::One(name) => state.projects.get(name).map_or(Ok(()), one),
+        Scope::Stored(name) => state.projects.get(name).map_or(Ok(()), |project| quota::check(before, state, project)),
         Scope::Profiles(of) => {
             state.projects.values().filter(|project| state.profile_project(&project.name) == *of).try_for_each(one)
         }

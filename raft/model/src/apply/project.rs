@@ -8,11 +8,11 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::ProjectCommand;
 use crate::identity::Grant;
 use crate::instance::{Config, Devices};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::network::{check, own, zone};
 use crate::profile::{self, Profile};
 use crate::project::Project;
-use crate::{ClusterState, Command, Generation, ProfileName, ProjectName, Rejected, image, volume};
+use crate::{ClusterState, Command, Generation, ProfileName, ProjectName, Rejected, image, keys, volume};
 
 impl Change for ProjectCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -42,6 +42,7 @@ impl Change for ProjectCommand {
                 }
                 state.profiles.retain(|(project, _), _| project != name);
                 state.projects.remove(name);
+                super::image::change_tenant(state, name, None);
                 regrant(state, name, None);
                 Ok(())
             }
@@ -51,7 +52,13 @@ impl Change for ProjectCommand {
     fn feature_level(&self) -> u32 {
         // Limits and restrictions apply to every later command, so members that do not know them would decide
         // differently.
+        let is_new = |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since == LEVEL_10);
         match self {
+            ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
+                if config.keys().any(is_new) =>
+            {
+                LEVEL_10
+            }
             ProjectCommand::Add(Project { name, config, .. }) | ProjectCommand::Update { name, config, .. }
                 if !volume::has(name, config) =>
             {
@@ -79,7 +86,7 @@ impl Change for ProjectCommand {
     }
 
     fn broken(state: &ClusterState, broken: &mut Vec<String>) {
-        let check = |name: &ProjectName| limits::check(state, &Scope::One(name.clone())).err();
+        let check = |name: &ProjectName| limits::check(state, state, &Scope::One(name.clone())).err();
         broken.extend(state.projects.keys().filter_map(check).map(|error| error.to_string()));
     }
 }
@@ -129,6 +136,12 @@ fn update(state: &mut ClusterState, changed: Project, elsewhere: bool, otherwise
             Rejected::Busy(format!("{} cannot be changed for profile {}: {why}", own::FEATURE, profile.name))
         };
         check_devices(&after, name, &profile.devices).map_err(refused)?;
+    }
+    // Owners apply the limits and filters that the project imposes when they see a new generation.
+    for instance in state.instances.values().filter(|i| state.feature_level >= LEVEL_10 && i.project == *name) {
+        if state.expanded_devices(name, &instance.spec) != after.expanded_devices(name, &instance.spec) {
+            super::lookup::find(&mut after, instance.id)?.generation = instance.generation.next();
+        }
     }
     *state = after;
     Ok(())
@@ -204,6 +217,7 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
     state.projects.remove(name);
     state.projects.insert(to.clone(), Project { name: to.clone(), ..project });
     super::image::follow(state, name, to);
+    super::image::change_tenant(state, name, Some(to));
     regrant(state, name, Some(to));
     Ok(())
 }

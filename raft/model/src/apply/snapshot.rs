@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::lookup::{add_tombstone, alive, owned};
 use super::{Outcome, backup, exists, not_found};
-use crate::change::{Change, Held};
+use crate::change::{Change, Held, Scope};
 use crate::command::SnapshotCommand;
 use crate::instance::{Phase, Restore};
 use crate::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_QUIESCED};
@@ -86,6 +86,14 @@ impl Change for SnapshotCommand {
             | SnapshotCommand::Forget { .. } => 2,
             SnapshotCommand::CreateWithMemory { .. } | SnapshotCommand::Quiesced { .. } => LEVEL_9,
         }
+    }
+
+    fn scope(&self, state: &ClusterState) -> Scope {
+        let (SnapshotCommand::Create { instance, .. } | SnapshotCommand::CreateWithMemory { instance, .. }) = self
+        else {
+            return Scope::Nothing;
+        };
+        Scope::stored(state, *instance)
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {

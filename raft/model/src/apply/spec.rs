@@ -18,7 +18,7 @@ pub(super) fn check_spec(state: &ClusterState, project: &ProjectName, spec: &Spe
             return Err(not_found("profile", profile));
         }
     }
-    let devices = state.expanded_devices(project, spec);
+    let devices = state.configured_devices(project, spec);
     check_devices(state, project, &devices)?;
     match devices.values().filter(|properties| device::is_root(properties)).count() {
         1 => Ok(()),

@@ -59,10 +59,10 @@ impl Change for VolumeCommand {
             VolumeCommand::Update { id, .. } => {
                 state.volumes.get(id).map_or(Scope::Nothing, |volume| Scope::One(volume.project.clone()))
             }
+            VolumeCommand::Begin { id, .. } => Scope::stored(state, *id),
+            VolumeCommand::AddSnapshot(snapshot) => Scope::stored(state, snapshot.volume),
             VolumeCommand::Rename { .. }
-            | VolumeCommand::Begin { .. }
             | VolumeCommand::Delete { .. }
-            | VolumeCommand::AddSnapshot(_)
             | VolumeCommand::UpdateSnapshot { .. }
             | VolumeCommand::DeleteSnapshot { .. }
             | VolumeCommand::Report { .. } => Scope::Nothing,

@@ -43,6 +43,7 @@ pub(crate) fn image_command(state: &ClusterState, kind: u8, [a, b, c]: [u8; 3]) 
             cached: c % 2 == 0,
             auto_update: false,
             update_source: None,
+            tenant: None,
             profiles: None,
         })),
         33 if c % 4 == 0 => ImageCommand::Expire { image, unused_since: Timestamp(u64::from(b)) },

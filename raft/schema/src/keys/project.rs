@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::check::{BLOCK, BOOL, COUNT, DOMAINS, ID_RANGES, MANAGED, PATHS, SIZE, TEXT, one_of};
+use super::check::{BLOCK, BOOL, COUNT, DISK_RATE, DOMAINS, ID_RANGES, MANAGED, PATHS, RATE, SIZE, TEXT, one_of};
 use super::{Family, Key, OptionalKey, table};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
+use crate::limit::DiskRate;
 
 table! {
     "project", "Projects", "Set with `basalt project set PROJECT`.";
@@ -24,14 +25,21 @@ table! {
          default one.";
     FEATURES_STORAGE_VOLUMES: Key<bool> = "features.storage.volumes", BOOL, "true",
         "Whether the project has its own storage volumes, and uses no others; fixed once it has or uses one.";
+    LIMITS_BACKUPS: OptionalKey<u64> = "limits.backups", COUNT, "unlimited",
+        "Maximum number of backups that are kept for download. Those in backup targets do not count.",
+        live, since(LEVEL_10);
     LIMITS_CONTAINERS: OptionalKey<u64> = "limits.containers", COUNT, "unlimited",
         "Maximum number of containers in the project.", live;
     LIMITS_CPU: OptionalKey<u64> = "limits.cpu", COUNT, "unlimited",
         "Sum of limits.cpu of its instances, which must all set it, as a count.", live;
     LIMITS_DISK: OptionalKey<u64> = "limits.disk", SIZE, "unlimited",
-        "Sum of the sizes of its root disks and storage volumes, which must all be set.", live;
+        "Sum of the sizes of its root disks and storage volumes, which must all be set, of their standby copies, \
+         and of its images.", live;
     LIMITS_DISK_POOL: Family = "limits.disk.pool.*", SIZE, "unlimited",
-        "The same for one storage pool; 0 hides the pool.", live;
+        "The same for one storage pool, without images; 0 hides the pool.", live;
+    LIMITS_IMAGES: OptionalKey<u64> = "limits.images", SIZE, "unlimited",
+        "Sum of the sizes of its images, including cached ones.",
+        live, since(LEVEL_10);
     LIMITS_INSTANCES: OptionalKey<u64> = "limits.instances", COUNT, "unlimited",
         "Maximum number of instances in the project.", live;
     LIMITS_MEMORY: OptionalKey<u64> = "limits.memory", SIZE, "unlimited",
@@ -40,16 +48,22 @@ table! {
         "Maximum number of networks in the project.", live;
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", COUNT, "unlimited",
         "Sum of limits.processes of its containers, which must all set it.", live;
+    LIMITS_SNAPSHOTS: OptionalKey<u64> = "limits.snapshots", COUNT, "unlimited",
+        "Maximum number of snapshots of its instances and storage volumes.",
+        live, since(LEVEL_10);
     LIMITS_VIRTUAL_MACHINES: OptionalKey<u64> = "limits.virtual-machines", COUNT, "unlimited",
         "Maximum number of virtual machines in the project.", live;
     RESTRICTED: Key<bool> = "restricted", BOOL, "false",
         "Block everything that reaches beyond the project, except for what restricted.* allows.", live;
     RESTRICTED_BACKUPS: Key<&'static str> = "restricted.backups", BLOCK, "block",
         "Backups of instances and volumes.", live;
+    RESTRICTED_BACKUPS_TARGETS: OptionalKey<String> = "restricted.backups.targets", TEXT, "all",
+        "The only backup targets that backups.target may name: a,b.",
+        live, since(LEVEL_10);
     RESTRICTED_CLUSTER_GROUPS: OptionalKey<String> = "restricted.cluster.groups", TEXT, "all",
         "The only cluster groups whose members may be used: a,b.", live;
     RESTRICTED_CLUSTER_TARGET: Key<&'static str> = "restricted.cluster.target", BLOCK, "block",
-        "Choosing a member for an instance.", live;
+        "Choosing a member for an instance or a storage volume.", live;
     RESTRICTED_CONTAINERS_LOWLEVEL: Key<&'static str> = "restricted.containers.lowlevel", BLOCK, "block",
         "Keys such as raw.lxc.", live;
     RESTRICTED_CONTAINERS_NESTING: Key<&'static str> = "restricted.containers.nesting", BLOCK, "block",
@@ -59,6 +73,9 @@ table! {
         "security.privileged.", live;
     RESTRICTED_DEVICES_DISK: Key<&'static str> = "restricted.devices.disk", MANAGED, "managed",
         "Allowed disks: the root disk only, disks in a pool, or any.", live;
+    RESTRICTED_DEVICES_DISK_LIMIT: OptionalKey<DiskRate> = "restricted.devices.disk.limit", DISK_RATE, "unlimited",
+        "Default and maximum for the read and write limits of each disk.",
+        live, since(LEVEL_10);
     RESTRICTED_DEVICES_DISK_PATHS: OptionalKey<String> = "restricted.devices.disk.paths", PATHS, "all",
         "If any disk is allowed: the only directories of the host that may be used as sources.", live;
     RESTRICTED_DEVICES_GPU: Key<&'static str> = "restricted.devices.gpu", BLOCK, "block", "Devices of type gpu.", live;
@@ -66,6 +83,13 @@ table! {
         "Devices of type infiniband.", live;
     RESTRICTED_DEVICES_NIC: Key<&'static str> = "restricted.devices.nic", MANAGED, "managed",
         "Allowed interfaces: none, those on a managed network, or any.", live;
+    RESTRICTED_DEVICES_NIC_FILTERING: Key<&'static str> = "restricted.devices.nic.filtering",
+        one_of(&["optional", "required"]), "optional",
+        "Whether all interfaces drop packets with spoofed addresses. On bridges, they then need ipv4.address.",
+        live, since(LEVEL_10);
+    RESTRICTED_DEVICES_NIC_LIMIT: OptionalKey<u64> = "restricted.devices.nic.limit", RATE, "unlimited",
+        "Default and maximum for the ingress and egress limits of each interface.",
+        live, since(LEVEL_10);
     RESTRICTED_DEVICES_PCI: Key<&'static str> = "restricted.devices.pci", BLOCK, "block", "Devices of type pci.", live;
     RESTRICTED_DEVICES_PROXY: Key<&'static str> = "restricted.devices.proxy", BLOCK, "block",
         "Devices of type proxy. Those with bind=instance also need restricted.containers.lowlevel.", live;
@@ -82,6 +106,10 @@ table! {
     RESTRICTED_IDMAP_UID: OptionalKey<Vec<RangeInclusive<u32>>> = "restricted.idmap.uid", ID_RANGES, "none",
         "Users of the host that raw.idmap may use even if restricted.containers.lowlevel blocks it.", live,
         since(LEVEL_9);
+    RESTRICTED_IMAGES_SERVERS: OptionalKey<String> = "restricted.images.servers", TEXT, "all public ones",
+        "The only servers that images may be downloaded from: `HOST` or `HOST:PORT`, comma-separated. They may have \
+         private addresses.",
+        live, since(LEVEL_10);
     RESTRICTED_NETWORKS_ACCESS: OptionalKey<String> = "restricted.networks.access", TEXT, "all",
         "The only networks that may be used: a,b.", live;
     RESTRICTED_NETWORKS_SUBNETS: OptionalKey<String> = "restricted.networks.subnets", TEXT, "all",
@@ -92,6 +120,9 @@ table! {
     RESTRICTED_NETWORKS_ZONES: OptionalKey<String> = "restricted.networks.zones", DOMAINS, "all",
         "The only network zones that the project and its networks may use, including their subzones.", live,
         since(LEVEL_9);
+    RESTRICTED_REPLICATION: Key<&'static str> = "restricted.replication", BLOCK, "allow",
+        "Standby copies: replication.targets.",
+        live, since(LEVEL_10);
     RESTRICTED_SNAPSHOTS: Key<&'static str> = "restricted.snapshots", BLOCK, "block",
         "Snapshots of instances and volumes.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;

@@ -1,0 +1,39 @@
+//! Refuses an image that exceeds its project's quota before it takes the space. Apply makes the final decision.
+
+use basalt_model::level::LEVEL_10;
+use basalt_model::quota::{self, Resource};
+use basalt_model::{ClusterState, ProjectName};
+
+use crate::error::Error;
+
+/// Bytes that a project has left for one more image.
+#[derive(Debug)]
+pub struct ImageQuota {
+    project: ProjectName,
+    /// What the tightest limit leaves; `None` without limits.
+    left: Option<(u64, Resource)>,
+    taken: u64,
+}
+
+impl ImageQuota {
+    pub(crate) fn of(state: &ClusterState, project: &ProjectName) -> Self {
+        let limits = [Resource::Disk, Resource::Images].into_iter().filter(|_| state.feature_level >= LEVEL_10);
+        let left = limits.filter_map(|resource| Some((quota::remaining(state, project, &resource)?, resource))).min();
+        ImageQuota { project: project.clone(), left, taken: 0 }
+    }
+
+    /// Counts more bytes of the image.
+    ///
+    /// # Errors
+    /// Names the limit that they exceed.
+    pub fn take(&mut self, bytes: u64) -> Result<(), Error> {
+        self.taken = self.taken.saturating_add(bytes);
+        let Some((left, resource)) = self.left.as_ref().filter(|(left, _)| self.taken > *left) else { return Ok(()) };
+        let project = self.project.as_str();
+        let why = format!(
+            "the image is larger than the {left} bytes that project {project:?} has left: delete unused images, or \
+             raise the limit"
+        );
+        Err(Error::invalid(resource.key(), why))
+    }
+}

@@ -1,0 +1,77 @@
+//! Measures the downtime of a migration from the stages that the replicated state shows.
+
+use basalt_model::instance::LiveStage;
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+
+/// When the phases of a cutover began.
+#[derive(Debug, Default)]
+pub(super) struct Cutover {
+    begun: Option<Instant>,
+    /// Whether the guest is shut down and started, rather than paused.
+    restarts: bool,
+    stopped: Option<Instant>,
+    committed: Option<Instant>,
+}
+
+impl Cutover {
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.is_some()
+    }
+
+    /// Records a stage in which the guest is down.
+    pub(super) fn reach(&mut self, stage: LiveStage, now: Instant) {
+        self.begun.get_or_insert(now);
+        self.restarts |= matches!(stage, LiveStage::Stopping | LiveStage::Stopped);
+        if stage == LiveStage::Stopped {
+            self.stopped.get_or_insert(now);
+        }
+    }
+
+    /// Records that the target has all data.
+    pub(super) fn commit(&mut self, now: Instant) {
+        self.committed.get_or_insert(now);
+    }
+
+    /// Returns the operation's metadata for a guest that runs again `now`: the downtime and, after a restart, its parts.
+    pub(super) fn metadata(&self, now: Instant) -> Option<Map<String, Value>> {
+        let (begun, committed) = (self.begun?, self.committed?);
+        let mut spans = vec![("downtime_ms", now - begun)];
+        if self.restarts {
+            // A stage that was too short to be seen took no time.
+            let stopped = self.stopped.unwrap_or(committed);
+            spans.push(("shutdown_ms", stopped - begun));
+            spans.push(("last_copy_ms", committed - stopped));
+            spans.push(("start_ms", now - committed));
+        }
+        let millis = spans.into_iter().map(|(key, took)| (key, u64::try_from(took.as_millis()).unwrap_or(u64::MAX)));
+        Some(millis.map(|(key, took)| (key.to_owned(), took.into())).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_downtime_of_a_restart_has_three_parts() {
+        let zero = Instant::now();
+        let at = |millis| zero + Duration::from_millis(millis);
+        let measured = |first, second| {
+            let mut cutover = Cutover::default();
+            for (stage, millis) in [(first, 0), (first, 50), (second, 100), (second, 150)] {
+                cutover.reach(stage, at(millis));
+            }
+            cutover.commit(at(300));
+            cutover.commit(at(700));
+            json!(cutover.metadata(at(700)))
+        };
+        let parts = json!({"downtime_ms": 700, "shutdown_ms": 100, "last_copy_ms": 200, "start_ms": 400});
+        assert_eq!(measured(LiveStage::Stopping, LiveStage::Stopped), parts);
+        assert_eq!(measured(LiveStage::Paused, LiveStage::Sent), json!({"downtime_ms": 700}));
+    }
+}

@@ -1,0 +1,90 @@
+//! What a client with a certificate for one restricted project can store, and where.
+
+use axum::body::Body;
+use http::Request;
+use serde_json::{Value, json};
+
+use crate::access::{Remote, add_token, listen};
+use crate::backups::{back_up, download};
+use crate::client::Answer;
+use crate::world::World;
+
+const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
+
+/// Creates the restricted project `lab` with more keys, and returns its client.
+async fn tenant(world: &World, mut config: Value) -> Remote {
+    (config["restricted"], config["features.profiles"]) = (json!("true"), json!("false"));
+    world.client().post("/1.0/projects", json!({"name": "lab", "config": config})).await.ok();
+    let token = add_token(world, json!({"name": "t", "token": true, "restricted": true, "projects": ["lab"]})).await;
+    let remote = Remote::new(listen(world, 0).await, true);
+    remote.post("/1.0/certificates", json!({"trust_token": token})).await.ok();
+    remote
+}
+
+async fn upload(tenant: &Remote, path: &str, file: Vec<u8>) -> Answer {
+    let request = Request::post(format!("{path}?project=lab")).header("content-type", "application/octet-stream");
+    tenant.request(request.body(Body::from(file)).unwrap()).await
+}
+
+#[tokio::test]
+async fn images_of_a_tenant_count_whether_or_not_it_shares_them() {
+    for has_own in ["true", "false"] {
+        let world = World::of(1).await;
+        let tenant = tenant(&world, json!({"limits.disk": "100", "features.images": has_own})).await;
+        let client = world.client();
+        client.done(upload(&tenant, "/1.0/images", vec![b'a'; 60]).await).await;
+        let refused = upload(&tenant, "/1.0/images", vec![b'b'; 60]).await.error(400);
+        assert!(refused.contains("limits.disk") && refused.contains("40 bytes"), "{refused}");
+        world.remotes.images.lock().unwrap().insert("big".into(), &[b'c'; 60]);
+        let source = json!({"type": "image", "server": "https://far", "alias": "big"});
+        let refused = client.fails(tenant.post("/1.0/images?project=lab", json!({"source": source})).await).await;
+        assert!(refused.contains("limits.disk"), "{refused}");
+        let resources = tenant.get("/1.0/projects/lab/state").await.ok()["resources"].clone();
+        assert_eq!((&resources["disk"]["Usage"], &resources["images"]["Usage"]), (&json!(60), &json!(60)));
+    }
+}
+
+#[tokio::test]
+async fn blocked_snapshots_arrive_on_no_path() {
+    let world = World::of(1).await;
+    let (client, tenant) = (world.client(), tenant(&world, json!({})).await);
+    world.create("a", false).await;
+    client.post(VOLUMES, json!({"name": "a"})).await.ok();
+    for all in [VOLUMES, "/1.0/instances"] {
+        client.done(client.post(&format!("{all}/a/snapshots"), json!({"name": "s"})).await).await;
+        let name = back_up(client, &format!("{all}/a/backups"), json!({})).await;
+        let file = download(client, &format!("{all}/a/backups/{name}")).await;
+        let copy = async |alone: bool, refresh: bool| {
+            let source = json!({"type": "copy", "name": "a", "source": "a", "project": "default", "refresh": refresh,
+                "instance_only": alone, "volume_only": alone});
+            client.post(&format!("{all}?project=lab"), json!({"name": "b", "source": source})).await
+        };
+        let relocate = json!({"name": "a", "project": "lab", "migration": all != VOLUMES});
+        let mut answers = vec![upload(&tenant, all, file).await, copy(false, false).await];
+        answers.push(client.post(&format!("{all}/a"), relocate).await);
+        client.done(copy(true, false).await).await;
+        answers.push(copy(false, true).await);
+        for answer in answers {
+            assert!(answer.error(403).starts_with("restricted.snapshots: "), "{all}: {answer:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_puts_volumes_only_on_members_that_it_already_uses() {
+    let world = World::of(2).await;
+    let tenant = tenant(&world, json!({})).await;
+    let there = format!("{VOLUMES}?project=lab&target=node2");
+    tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();
+    let relocate = json!({"name": "a", "migration": true, "source": {"location": "node1"}});
+    for (path, body) in [
+        (&there, json!({"name": "b"})),
+        (&there, json!({"name": "b", "source": {"type": "copy", "name": "a"}})),
+        (&format!("{VOLUMES}/a?project=lab&target=node2"), relocate),
+    ] {
+        let refused = tenant.post(path, body).await.error(403);
+        assert!(refused.starts_with("restricted.cluster.target: "), "{refused}");
+    }
+    world.create_on("c", false, "?project=lab&target=node2").await;
+    tenant.post(&there, json!({"name": "b"})).await.ok();
+}

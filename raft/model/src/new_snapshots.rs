@@ -1,0 +1,66 @@
+//! `restricted.snapshots`, for every command by which a project gains snapshots.
+//!
+//! The API checks this before each proposal. Apply does not: a project keeps the snapshots that it had before they were
+//! blocked, and a recovery brings them back with the same commands.
+
+use crate::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
+use crate::instance::Origin;
+use crate::keys::project::RESTRICTED_SNAPSHOTS;
+use crate::restriction::blocks;
+use crate::{ClusterState, Command, ProjectName, volume};
+
+impl ClusterState {
+    /// Checks that a command adds no snapshots to a project that blocks them.
+    ///
+    /// # Errors
+    /// Names the restriction and the alternatives.
+    pub fn check_new_snapshots(&self, command: &Command) -> Result<(), String> {
+        let without = ", or leave them out: copy or export with --instance-only or --volume-only, or delete them first";
+        let gain = takes(self, command).map(|name| (name, "")).or_else(|| Some((receives(self, command)?, without)));
+        let Some((name, alternative)) = gain else { return Ok(()) };
+        let key = &RESTRICTED_SNAPSHOTS;
+        if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
+            let name = name.as_str();
+            return Err(format!("{key}: project {name:?} does not allow snapshots: set {key}=allow{alternative}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the project in which a command takes a snapshot.
+fn takes<'a>(state: &'a ClusterState, command: &Command) -> Option<&'a ProjectName> {
+    match command {
+        Command::Snapshot(
+            SnapshotCommand::Create { instance, .. } | SnapshotCommand::CreateWithMemory { instance, .. },
+        ) => state.owning_project((*instance).into()),
+        Command::Volume(VolumeCommand::AddSnapshot(snapshot)) => state.owning_project(snapshot.volume),
+        _ => None,
+    }
+}
+
+/// Returns the project to which a command copies, imports or moves snapshots.
+fn receives<'a>(state: &'a ClusterState, command: &'a Command) -> Option<&'a ProjectName> {
+    use InstanceCommand::{Create, CreateOn, Import, Move, MoveRunning, Receive, Refresh};
+    let (project, count) = match command {
+        Command::Instance(Create(instance) | CreateOn { instance, .. }) => {
+            let Origin::Copy(copy) = &instance.spec.origin else { return None };
+            (&instance.project, copy.snapshots.len())
+        }
+        Command::Instance(Import { instance, snapshots }) => (&instance.project, snapshots.len()),
+        Command::Instance(Refresh { id, source, .. }) => (state.owning_project((*id).into())?, source.snapshots.len()),
+        Command::Instance(Receive { id, snapshots, .. }) => (state.owning_project((*id).into())?, snapshots.len()),
+        Command::Instance(Move { id, plan, .. } | MoveRunning { id, plan, .. })
+            if state.owning_project((*id).into()) != Some(&plan.project) =>
+        {
+            (&plan.project, state.snapshots_of(*id).filter(|snapshot| snapshot.holds_name()).count())
+        }
+        Command::Volume(VolumeCommand::Create { volume, snapshots }) => {
+            let stays = matches!(&volume.origin, volume::Origin::Copy(copy)
+                if copy.moves && state.owning_project(copy.source) == Some(&volume.project));
+            (&volume.project, if stays { 0 } else { snapshots.len() })
+        }
+        Command::Volume(VolumeCommand::Begin { id, snapshots, .. }) => (state.owning_project(*id)?, snapshots.len()),
+        _ => return None,
+    };
+    (count > 0).then_some(project)
+}

@@ -1,0 +1,67 @@
+//! What a project stores besides its disks: standby copies, images, snapshots and backups.
+
+use std::collections::BTreeMap;
+
+use super::{Resource, instances, volumes};
+use crate::instance::Instance;
+use crate::keys::instance::REPLICATION_TARGETS;
+use crate::level::LEVEL_10;
+use crate::volume::Volume;
+use crate::{ClusterState, ProjectName, VolumeId};
+
+/// Returns the number of standby copies that an instance requests. They count even while no member can keep them, so that
+/// the leader's choice of members is never refused.
+pub(super) fn standbys(state: &ClusterState, instance: &Instance) -> u64 {
+    if state.feature_level < LEVEL_10 {
+        return 0;
+    }
+    REPLICATION_TARGETS.read(state.config_value(&instance.project, &instance.spec, REPLICATION_TARGETS.name())) as u64
+}
+
+/// Returns the number of standby copies of each storage volume that has any: the most that one of its instances requests.
+pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
+    let mut all = BTreeMap::new();
+    for instance in instances(state, project) {
+        let copies = standbys(state, instance);
+        if copies == 0 {
+            continue;
+        }
+        let is_attached = |volume: &&Volume| instance.placement.owner().is_none_or(|(owner, _)| owner == volume.owner);
+        for (_, disk) in state.volume_disks(project, &instance.spec) {
+            for volume in state.volumes_named(&disk.pool, project, &disk.volume).filter(is_attached) {
+                let most = all.entry(volume.id).or_insert(0);
+                *most = copies.max(*most);
+            }
+        }
+    }
+    all
+}
+
+/// Returns the volume that this one replaces at the end of a move.
+pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &Volume) -> Option<&'a Volume> {
+    volume.copies().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source))
+}
+
+/// Returns the bytes of a project's images. Each counts once: the number of replicas is the administrator's choice.
+pub(super) fn images(state: &ClusterState, project: &ProjectName) -> u64 {
+    if state.feature_level < LEVEL_10 {
+        return 0;
+    }
+    let own = state.images.values().filter(|image| image.charged_to() == project);
+    own.map(|image| image.size).fold(0, u64::saturating_add)
+}
+
+/// Returns the number of snapshots. Those of a volume that moves within the project count once.
+pub(super) fn snapshots(state: &ClusterState, project: &ProjectName) -> u64 {
+    let of_instances = instances(state, project).flat_map(|instance| state.snapshots_of(instance.id));
+    let of_volumes = volumes(state, project, &Resource::Disk)
+        .filter(|volume| predecessor(state, volume).is_none_or(|source| source.project != *project))
+        .flat_map(|volume| state.snapshots_of_volume(volume.id));
+    (of_instances.filter(|one| one.holds_name()).count() + of_volumes.filter(|one| one.holds_name()).count()) as u64
+}
+
+/// Returns the number of backups, except those that exist only until they are in a backup target.
+pub(super) fn backups(state: &ClusterState, project: &ProjectName) -> u64 {
+    let own = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
+    own.filter(|backup| backup.stage.holds_name() && !state.is_scheduled(backup)).count() as u64
+}

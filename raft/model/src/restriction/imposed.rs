@@ -1,0 +1,115 @@
+//! Rate limits and address filters that a restricted project imposes on the devices of its instances.
+//!
+//! They are added when devices are expanded, so every engine and network enforces them like a device's own keys, and
+//! nothing that a tenant can edit holds them.
+
+use super::restricted;
+use crate::device;
+use crate::instance::{Config, Devices, Instance};
+use crate::keys::project::{
+    RESTRICTED_DEVICES_DISK_LIMIT, RESTRICTED_DEVICES_NIC_FILTERING, RESTRICTED_DEVICES_NIC_LIMIT,
+};
+use crate::keys::{disk, nic};
+use crate::limit::{DiskRate, parse_disk_rate, parse_rate};
+use crate::network::NetworkKind;
+use crate::project::Project;
+use crate::rejected::{Outcome, invalid};
+use crate::{ClusterState, ProjectName};
+
+/// Changes a device as the project key requires.
+type Rule = fn(&ClusterState, &Project, &mut Config);
+
+const RULES: [(&str, Rule); 3] = [
+    (RESTRICTED_DEVICES_DISK_LIMIT.name(), limit_disk),
+    (RESTRICTED_DEVICES_NIC_LIMIT.name(), limit_nic),
+    (RESTRICTED_DEVICES_NIC_FILTERING.name(), filter_nic),
+];
+
+fn rules(project: &Project) -> impl Iterator<Item = (&'static str, Rule)> {
+    RULES.into_iter().filter(|(key, _)| project.config.contains_key(*key) && restricted(project))
+}
+
+impl ClusterState {
+    /// Adds the limits and filters of a project to the devices of one of its instances.
+    pub(crate) fn impose(&self, project: &ProjectName, devices: &mut Devices) {
+        let Some(project) = self.projects.get(project) else { return };
+        for (_, rule) in rules(project) {
+            devices.values_mut().for_each(|properties| rule(self, project, properties));
+        }
+    }
+}
+
+/// Refuses devices on which a limit or a filter cannot be enforced.
+pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
+    for (key, rule) in rules(project) {
+        for (name, mut properties) in state.configured_devices(&project.name, &instance.spec) {
+            rule(state, project, &mut properties);
+            let why = match device::parse(&properties) {
+                Err(wrong) => format!("{} {}: use another kind of device", wrong.key, wrong.why),
+                Ok(device) if device.nic().is_some_and(|nic| lacks_address(state, project, nic)) => {
+                    format!("a bridge filters only fixed addresses: set {}", nic::IPV4_ADDRESS)
+                }
+                Ok(_) => continue,
+            };
+            let instance = instance.name.as_str();
+            return Err(invalid(key, format!("cannot be enforced on device {name:?} of instance {instance:?}: {why}")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.
+fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
+    let has_ipv4 = || state.network_on(&project.name, nic).is_none_or(|network| network.subnet4().is_some());
+    nic.filter.ipv4 && nic.ipv4.is_none() && has_ipv4()
+}
+
+fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {
+    let ceiling = RESTRICTED_DEVICES_DISK_LIMIT.text(&project.config);
+    let Some(ceiling) = ceiling.filter(|_| disk::TYPE.of(properties).is_some()) else { return };
+    let keys = [disk::LIMITS_MAX.name(), disk::LIMITS_READ.name(), disk::LIMITS_WRITE.name()];
+    cap(properties, keys, ceiling, |own| match (parse_disk_rate(own), parse_disk_rate(ceiling)) {
+        (Ok(DiskRate::Bytes(own)), Ok(DiskRate::Bytes(most)))
+        | (Ok(DiskRate::Requests(own)), Ok(DiskRate::Requests(most))) => own <= most,
+        // A limit in one unit does not bound the other.
+        _ => false,
+    });
+}
+
+fn limit_nic(_: &ClusterState, project: &Project, properties: &mut Config) {
+    let ceiling = RESTRICTED_DEVICES_NIC_LIMIT.text(&project.config);
+    let Some(ceiling) = ceiling.filter(|_| nic::TYPE.of(properties).is_some()) else { return };
+    let keys = [nic::LIMITS_MAX.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_EGRESS.name()];
+    cap(
+        properties,
+        keys,
+        ceiling,
+        |own| matches!((parse_rate(own), parse_rate(ceiling)), (Ok(own), Ok(most)) if own <= most),
+    );
+}
+
+/// Sets each limit that is in effect to the ceiling, unless it is within it. The key for `both` directions overrides the
+/// other two.
+fn cap(properties: &mut Config, [both, first, second]: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
+    let has_both = properties.get(both).is_some_and(|value| !value.is_empty());
+    let keys = if has_both { vec![both] } else { vec![first, second] };
+    for key in keys {
+        if !properties.get(key).is_some_and(|own| is_within(own)) {
+            properties.insert(key.to_owned(), ceiling.to_owned());
+        }
+    }
+}
+
+fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) {
+    if RESTRICTED_DEVICES_NIC_FILTERING.of(&project.config) != "required" || nic::TYPE.of(properties).is_none() {
+        return;
+    }
+    let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
+    let mut enable = |key: &str| properties.insert(key.to_owned(), true.to_string());
+    // On OVN, this key covers IP addresses, too.
+    enable(nic::SECURITY_MAC_FILTERING.name());
+    if network.is_none_or(|network| network.kind != NetworkKind::Ovn) {
+        enable(nic::SECURITY_IPV4_FILTERING.name());
+        enable(nic::SECURITY_IPV6_FILTERING.name());
+    }
+}

@@ -1,0 +1,166 @@
+//! Images, standby copies, snapshots and backups count.
+
+use basalt_model::command::{BackupCommand, ImageCommand, VolumeCommand};
+use basalt_model::image::Image;
+use basalt_model::level::LEVEL_10;
+use basalt_model::volume::{CopyOf, Origin, Report, Volume, VolumeSnapshot, Work};
+use basalt_model::{BackupName, SnapshotId, SnapshotName, Timestamp, snapshot};
+
+use super::*;
+
+const ROOT: [(&str, &str); 4] = [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "10MiB")];
+const OWN_IMAGES: (&str, &str) = ("features.images", "true");
+
+fn image(digit: &str, mebibytes: u64) -> Image {
+    Image { project: p(), size: mebibytes << 20, ..testing::image(digit) }
+}
+
+fn add(image: Image) -> Command {
+    Command::Image(ImageCommand::Add(Box::new(image)))
+}
+
+fn volume(name: &str) -> Volume {
+    Volume { project: p(), config: map(&[("size", "5MiB")]), ..testing::volume("default", name) }
+}
+
+fn report(volume: &Volume, report: Report) -> Command {
+    Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })
+}
+
+pub(super) fn made(state: &mut ClusterState, name: &str) -> Volume {
+    let volume = volume(name);
+    state.apply(&with_snapshots(&volume, Vec::new())).unwrap();
+    state.apply(&report(&volume, Report::Ready)).unwrap();
+    volume
+}
+
+fn with_snapshots(volume: &Volume, snapshots: Vec<VolumeSnapshot>) -> Command {
+    Command::Volume(VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots })
+}
+
+fn snapshot(volume: &Volume, number: u128) -> VolumeSnapshot {
+    VolumeSnapshot {
+        id: SnapshotId(Uuid::from_u128(number)),
+        volume: volume.id,
+        name: SnapshotName::new(format!("s{number}")).unwrap(),
+        description: String::new(),
+        config: map(&[]),
+        created_at: Timestamp(5),
+        expires_at: Timestamp::NEVER,
+        stage: snapshot::Stage::Pending,
+        size: 0,
+    }
+}
+
+#[test]
+fn images_count_as_disk_space_and_on_their_own() {
+    let mut state = begun(LEVEL_10);
+    state.apply(&profile(&[], &ROOT)).unwrap();
+    state.apply(&bound(&[OWN_IMAGES, ("limits.disk", "40MiB"), ("limits.images", "35MiB")])).unwrap();
+    state.apply(&add(image("a", 25))).unwrap();
+    refused(&mut state, &add(image("b", 11)), "limits.images", &["35MiB", "36MiB"]);
+    state.apply(&create(1, &[])).unwrap();
+    refused(&mut state, &add(image("b", 6)), "limits.disk", &["40MiB", "41MiB"]);
+    refused(&mut state, &create(2, &[]), "limits.disk", &["45MiB", "images"]);
+}
+
+#[test]
+fn a_shared_image_counts_for_the_tenant_that_added_it() {
+    let mut state = begun(LEVEL_10);
+    state.apply(&bound(&[("limits.images", "3MiB")])).unwrap();
+    let shared = |digit| Image { project: ProjectName::default_project(), tenant: Some(p()), ..image(digit, 2) };
+    state.apply(&add(Image { auto_update: true, ..shared("a") })).unwrap();
+    refused(&mut state, &add(shared("b")), "limits.images", &["4MiB"]);
+    let to = ProjectName::new("q").unwrap();
+    state.apply(&Command::Project(ProjectCommand::Rename { name: p(), to: to.clone() })).unwrap();
+    assert_eq!(quota::remaining(&state, &to, &Resource::Images), Some(1 << 20));
+    state.apply(&Command::Project(ProjectCommand::Remove(to))).unwrap();
+    let left = state.images.get(&shared("a").id()).unwrap();
+    assert_eq!((&left.tenant, left.auto_update), (&None, false));
+}
+
+#[test]
+fn standby_copies_count_with_the_attached_volumes() {
+    let mut state = begun(LEVEL_10);
+    state.apply(&profile(&[], &ROOT)).unwrap();
+    state.apply(&bound(&[("limits.disk.pool.default", "40MiB")])).unwrap();
+    made(&mut state, "data");
+    state.apply(&create(1, &[("replication.targets", "2")])).unwrap();
+    let attach = |targets| {
+        let mut spec = Box::new(spec(&[("replication.targets", targets)]));
+        let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
+        spec.devices.insert("data".into(), disk);
+        Command::Instance(InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expect: None, spec })
+    };
+    refused(&mut state, &attach("2"), "limits.disk.pool.default", &["45MiB", "standby copies"]);
+    state.apply(&attach("1")).unwrap();
+    state.apply(&create(2, &[])).unwrap();
+    refused(&mut state, &profile(&[("replication.targets", "1")], &ROOT), "limits.disk.pool.default", &["50MiB"]);
+}
+
+#[test]
+fn a_project_that_an_upgrade_puts_over_its_limit_can_work_and_shrink() {
+    let mut state = begun(LEVEL_9);
+    let limit = |size| bound(&[OWN_IMAGES, ("limits.disk", size)]);
+    let copies = |count| [("replication.targets", count), ("user.note", count)];
+    for command in [profile(&[], &ROOT), limit("15MiB"), add(image("a", 20)), create(1, &copies("2"))] {
+        state.apply(&command).unwrap();
+    }
+    let data = made(&mut state, "data");
+    let former = state.apply(&create(2, &[])).unwrap_err().to_string();
+    assert_eq!(former, "limits.disk: project \"p\" is limited to 15MiB, and would use 25MiB");
+    assert!(matches!(state.apply(&bound(&[("limits.images", "1GiB")])), Err(Rejected::FeatureLevel { .. })));
+
+    state.feature_level = LEVEL_10;
+    state.apply(&Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(&data, 1))))).unwrap();
+    state.apply(&profile(&[("limits.cpu", "1")], &ROOT)).unwrap();
+    state.apply(&set(1, &copies("1"))).unwrap();
+    refused(&mut state, &set(1, &copies("2")), "limits.disk", &["55MiB"]);
+    refused(&mut state, &add(image("b", 1)), "limits.disk", &["46MiB"]);
+    refused(&mut state, &limit("14MiB"), "limits.disk", &["45MiB"]);
+    state.apply(&limit("30MiB")).unwrap();
+    state.apply(&Command::Image(ImageCommand::Remove(image("a", 20).id()))).unwrap();
+    assert_eq!(quota::remaining(&state, &p(), &Resource::Disk), Some(5 << 20));
+}
+
+#[test]
+fn snapshots_are_limited_and_blocked_however_they_arrive() {
+    let mut state = begun(LEVEL_10);
+    let data = made(&mut state, "data");
+    let take = |number| Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(&data, number))));
+    state.apply(&take(1)).unwrap();
+    state.apply(&report(&data, Report::Taken { snapshot: snapshot(&data, 1).id, size: 0 })).unwrap();
+    state.apply(&bound(&[("limits.snapshots", "1"), ("restricted", "true")])).unwrap();
+    let other = |origin| with_snapshots(&Volume { origin, ..volume("other") }, vec![snapshot(&volume("other"), 2)]);
+    let copy = |moves| {
+        let snapshots = vec![(snapshot(&data, 1).id, snapshot(&data, 2).id)];
+        other(Origin::Copy(Box::new(CopyOf { source: data.id, point: None, snapshots, moves })))
+    };
+    let refresh = VolumeCommand::Begin { id: data.id, work: Work::Receive, snapshots: vec![snapshot(&data, 2)] };
+    for command in [take(2), other(Origin::External), copy(false), Command::Volume(refresh)] {
+        refused(&mut state, &command, "limits.snapshots", &["limited to 1"]);
+        assert!(state.check_new_snapshots(&command).is_err(), "{command:?}");
+    }
+    assert_eq!(
+        (state.check_new_snapshots(&copy(true)), state.apply(&copy(true))),
+        (Ok(()), Ok(())),
+        "a move adds none"
+    );
+}
+
+#[test]
+fn backups_are_limited() {
+    let mut state = begun(LEVEL_10);
+    state.apply(&bound(&[("limits.backups", "1")])).unwrap();
+    let volume = made(&mut state, "data").id;
+    let id = |number| SnapshotId(Uuid::from_u128(number));
+    let back_up = |number| {
+        let (name, options) = (BackupName::new(format!("b{number}")).unwrap(), Default::default());
+        let (at, expires_at) = (Timestamp(1), Timestamp::NEVER);
+        Command::Backup(BackupCommand::Create { volume, id: id(number), name, options, at, expires_at })
+    };
+    state.apply(&back_up(1)).unwrap();
+    refused(&mut state, &back_up(2), "limits.backups", &["limited to 1"]);
+    state.apply(&Command::Backup(BackupCommand::Delete { volume, id: id(1) })).unwrap();
+    state.apply(&back_up(2)).unwrap();
+}
