@@ -139,6 +139,8 @@ fn a_directory_of_another_member() {
         |at: usize| other.api().get(&format!("{NAS}/backups?recursion=1")).unwrap()[at]["size"].as_u64().unwrap();
     assert!(size(0) > SIZE as u64 && size(1) < SIZE as u64 / 100, "the second one has only the changes");
 
+    // Otherwise, manual backups are all kept.
+    run(other, "backup target set nas keep.daily=0");
     // Whichever member is killed in the middle, the backup is made, and nothing else is left.
     for killed in [one, two] {
         states.push(subject.change());

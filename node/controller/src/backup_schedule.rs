@@ -160,6 +160,7 @@ fn request(
         return None;
     }
     let (first, now) = (*minutes.start(), *minutes.end());
+    // By this exact time, retention distinguishes it from a manual backup.
     let at = Timestamp(now * MINUTE);
     let last = series.and_then(|series| series.last.as_ref());
     let again = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY) <= at);

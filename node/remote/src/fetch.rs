@@ -70,6 +70,13 @@ pub struct Answer {
     pub url: Url,
     pub(super) headers: HeaderMap,
     body: Incoming,
+    pub(super) connection: Connection,
+}
+
+/// A connection to a checked address. Dropping it closes it.
+#[derive(Debug)]
+pub(super) struct Connection {
+    sender: SendRequest<Body>,
     _driver: Task<()>,
 }
 
@@ -101,7 +108,7 @@ impl Fetcher {
     /// Sends a GET without a deadline for the answer; the caller sets one.
     pub(super) async fn wait(&self, access: &ServerAccess, url: &Url) -> Result<Answer, Error> {
         let request = Request::get("/").body(Body::empty()).map_err(|e| Error::refused(url, e))?;
-        let (status, answer) = self.send(access, url, request, None).await?;
+        let (status, answer) = Connection::open(access, url).await?.send(url, request, None).await?;
         if status.is_success() { Ok(answer) } else { Err(failure(status, answer).await) }
     }
 
@@ -126,7 +133,8 @@ impl Fetcher {
         let response = sent.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (head, body) = response.into_parts();
-            let answer = Answer { url: url.clone(), headers: head.headers, body, _driver };
+            let answer =
+                Answer { url: url.clone(), headers: head.headers, body, connection: Connection { sender, _driver } };
             return Err(failure(head.status, answer).await);
         }
         hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
@@ -164,28 +172,43 @@ impl Fetcher {
         url: &Url,
         request: Request<Body>,
     ) -> Result<(StatusCode, Answer), Error> {
+        Connection::open(access, url).await?.request(url, request).await
+    }
+}
+
+impl Connection {
+    pub(super) async fn open(access: &ServerAccess, url: &Url) -> Result<Self, Error> {
+        let (sender, driver) = connect(access, url).await?;
+        let _driver = basalt_runtime::spawn("outbound connection", async move {
+            // The request reports the same error; no other task waits for the driver.
+            let _ = driver.await;
+        });
+        Ok(Connection { sender, _driver })
+    }
+
+    /// Whether it accepts another request.
+    pub(super) async fn is_ready(&mut self) -> bool {
+        matches!(tokio::time::timeout(CONNECT, self.sender.ready()).await, Ok(Ok(())))
+    }
+
+    /// Sends a request with the usual deadline.
+    pub(super) async fn request(self, url: &Url, request: Request<Body>) -> Result<(StatusCode, Answer), Error> {
         // No deadline for uploads: they take as long as the image needs.
         let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(TIMEOUT);
-        self.send(access, url, request, deadline).await
+        self.send(url, request, deadline).await
     }
 
     async fn send(
-        &self,
-        access: &ServerAccess,
+        mut self,
         url: &Url,
         mut request: Request<Body>,
         deadline: Option<Duration>,
     ) -> Result<(StatusCode, Answer), Error> {
-        let (mut sender, driver) = connect(access, url).await?;
-        let driver = basalt_runtime::spawn("image server connection", async move {
-            // The request reports the same error; no other task waits for the driver.
-            let _ = driver.await;
-        });
         *request.uri_mut() = url.path().parse().map_err(|_| Error::refused(url, "is not a path"))?;
         let host = HeaderValue::from_str(&url.authority()).map_err(|e| Error::refused(url, e))?;
         request.headers_mut().insert(HOST, host);
         request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
-        let sent = sender.send_request(request);
+        let sent = self.sender.send_request(request);
         let response = match deadline {
             None => sent.await,
             Some(deadline) => {
@@ -194,7 +217,7 @@ impl Fetcher {
             }
         };
         let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?.into_parts();
-        Ok((head.status, Answer { url: url.clone(), headers: head.headers, body, _driver: driver }))
+        Ok((head.status, Answer { url: url.clone(), headers: head.headers, body, connection: self }))
     }
 }
 
@@ -301,17 +324,21 @@ impl Answer {
     /// Returns the whole body, at most `limit` bytes.
     pub(super) async fn whole(mut self, limit: usize) -> Result<Vec<u8>, Error> {
         let url = self.url.clone();
-        let read = async {
-            let mut all = Vec::new();
-            while let Some(bytes) = self.chunk().await? {
-                if all.len() + bytes.len() > limit {
-                    return Err(Error::broken(&self.url, format!("is larger than {limit} bytes")));
-                }
-                all.extend_from_slice(&bytes);
+        let read = tokio::time::timeout(WHOLE, self.read_to_end(limit)).await;
+        read.map_err(|_| Error::unreachable(&url, "the download timed out"))?
+    }
+
+    /// Like `whole`, but only each chunk has a deadline.
+    pub(super) async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, Error> {
+        let announced = self.length().and_then(|length| usize::try_from(length).ok());
+        let mut all = Vec::with_capacity(announced.unwrap_or(0).min(limit));
+        while let Some(bytes) = self.chunk().await? {
+            if all.len() + bytes.len() > limit {
+                return Err(Error::broken(&self.url, format!("is larger than {limit} bytes")));
             }
-            Ok(all)
-        };
-        tokio::time::timeout(WHOLE, read).await.map_err(|_| Error::unreachable(&url, "the download timed out"))?
+            all.extend_from_slice(&bytes);
+        }
+        Ok(all)
     }
 
     /// Parses the whole body as JSON, at most `limit` bytes.

@@ -1,4 +1,4 @@
-//! Opens connections for HTTP/1.1 over TLS, one per request. Callers decide which certificates to trust and which
+//! Opens connections for HTTP/1.1 over TLS. Callers decide which certificates to trust and which
 //! addresses to allow: see `peer::client` for members, `fetch` for image servers.
 
 use std::io;

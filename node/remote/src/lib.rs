@@ -23,6 +23,7 @@ mod guard;
 pub mod https;
 pub mod image_facts;
 pub mod meter;
+pub mod pool;
 pub mod proxy;
 mod push;
 pub mod server;

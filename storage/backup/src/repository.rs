@@ -5,6 +5,7 @@
 //!  data/SERIES/GUID/c000000, c000001, ...         changes since the state that the backup builds on
 //!                  /d000000, ...                  description of the state, for the next ones to compare with
 //!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: only now is there a backup
+//!  damaged/SERIES/GUID                            a reader has found this backup damaged
 //!
 //!  save --compare with the description of a base--> changes --parts, compressed, sealed--> ObjectStore
 //!  restore --the whole one, then what builds on it--> Build
@@ -26,6 +27,7 @@
 //! **Not here.** When backups are made, and how a place is reached: both are the node's.
 
 mod chain;
+mod damage;
 mod files;
 mod key;
 mod manifest;
@@ -35,8 +37,8 @@ mod save;
 
 use std::sync::Arc;
 
-use basalt_model::VolumeId;
 use basalt_model::backup_target::Keep;
+use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::{Error, ErrorKind, Guid};
 
 use crate::store::{ObjectStore, WHAT};
@@ -117,7 +119,7 @@ impl Repository {
         let mut found = None;
         for series in self.series().await?.into_iter().take(TRIED) {
             if let Some(newest) = self.saved(series).await?.last() {
-                match self.manifest(series, newest).await {
+                match self.fetch(&newest.object(series)).await? {
                     Ok(_) => return Ok(Some(true)),
                     Err(error) if error.kind() == ErrorKind::Invalid => found = Some(false),
                     Err(error) => return Err(error),
@@ -166,10 +168,11 @@ impl Repository {
         }
     }
 
-    /// Removes what need not be kept any more.
-    pub async fn prune(&self, series: VolumeId, keep: Keep) -> Result<(), Error> {
+    /// Removes the backups that retention no longer keeps.
+    pub async fn prune(&self, series: VolumeId, keep: Keep, now: Timestamp) -> Result<(), Error> {
         let all = self.saved(series).await?;
-        for saved in expired(&all, keep) {
+        let damaged = self.damaged(series, &all).await?;
+        for saved in expired(&all, &damaged, keep, now) {
             self.discard(series, saved).await?;
         }
         Ok(())
@@ -178,6 +181,7 @@ impl Repository {
     /// The manifest goes first: without it there is no backup, whatever is left of the rest.
     async fn discard(&self, series: VolumeId, saved: &Saved) -> Result<(), Error> {
         self.store.remove(&saved.object(series)).await?;
+        self.unmark(series, |guid| guid == saved.guid).await?;
         self.store.clear(&manifest::data(series, saved.guid)).await
     }
 
@@ -186,22 +190,34 @@ impl Repository {
         self.store.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
     }
 
-    /// Reads an object. One that should be there, and is not, is damage; and so is one that cannot be read while others can:
-    /// a disk may have lost only that part.
+    /// Reads an object of a backup, and records the damage that it finds.
     async fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let content = self.fetch(name).await?;
+        if content.as_ref().is_err_and(|error| error.kind() == ErrorKind::Invalid)
+            && let Some((series, guid)) = damage::needed_by(name)
+        {
+            self.mark_damaged(series, guid).await;
+        }
+        content
+    }
+
+    /// Reads an object. The outer error is a failure of the store, the inner one of this object: it is missing, altered, or
+    /// cannot be read while others can, as on a disk with bad sectors.
+    async fn fetch(&self, name: &str) -> Result<Result<Vec<u8>, Error>, Error> {
         let error = match self.store.get(name).await {
-            Ok(object) => return self.key.open(name, object).await,
+            Ok(object) => return Ok(self.key.open(name, object).await),
             Err(error) => error,
         };
-        Err(match error.kind() {
-            ErrorKind::NotFound => Error::invalid(WHAT, format!("{name} is missing")),
+        let why = match error.kind() {
+            ErrorKind::NotFound => format!("{name} is missing"),
             ErrorKind::Host if self.answers().await => {
-                Error::invalid(WHAT, format!("{name} cannot be read: {}", basalt_runtime::chain(&error)))
+                format!("{name} cannot be read: {}", basalt_runtime::chain(&error))
             }
             ErrorKind::NoSpace | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
-                error
+                return Err(error);
             }
-        })
+        };
+        Ok(Err(Error::invalid(WHAT, why)))
     }
 }
 

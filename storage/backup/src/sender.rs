@@ -182,11 +182,18 @@ impl Sender {
         let backup_target = self.backup_targets.open(&key.1).await?;
         let view = self.cluster.view();
         let source = self.source(&view, key, id).await?;
+        // Also before the backup, which may need the space.
+        if let Err(error) = self.prune(&view, &backup_target, key).await {
+            tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
+        }
         let progress = Progress::new();
         let draft = tokio::select! {
-            draft = backup_target.save(&source, &progress) => draft?,
-            () = self.given_up(key, id) => return Err(over(key)),
-        };
+                    draft = backup_target.save(&source, &progress) => draft?,
+                    () = self.given_up(key, id) => {
+        backup_target.remove_incomplete(source.series, source.guid).await;
+        return Err(over(key));
+        }
+                };
         // `None`: this member was killed right after it had completed the backup.
         let Some(draft) = draft else { return Ok(()) };
         let fresh = self.cluster.linearizable().await.map_err(|error| Error::Host {
@@ -235,11 +242,16 @@ impl Sender {
         }
     }
 
+    async fn prune(&self, view: &StateView, backup_target: &Repository, key: &Key) -> Result<(), Error> {
+        let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) else {
+            return Ok(());
+        };
+        backup_target.prune(series.id, target.keep(), self.clock.now()).await
+    }
+
     /// Removes backups that are no longer retained and, with each full backup, the leftovers of deleted volumes.
     async fn tidy(&self, view: &StateView, backup_target: &Repository, key: &Key, saved: &Saved) -> Result<(), Error> {
-        if let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) {
-            backup_target.prune(series.id, target.keep()).await?;
-        }
+        self.prune(view, backup_target, key).await?;
         match saved.base {
             Some(_) => Ok(()),
             None => {

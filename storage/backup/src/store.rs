@@ -34,6 +34,9 @@ pub trait ObjectStore: Send + Sync + Debug {
 
     /// Removes a directory with everything in it; a missing one is a success.
     async fn clear(&self, directory: &str) -> Result<(), Error>;
+
+    /// Announces a backup or restore. It may take hours, so from now on calls should wait for the end of an outage.
+    fn begin_transfer(&self) {}
 }
 
 /// What the place is called in errors.

@@ -43,7 +43,13 @@ fn month(at: Timestamp) -> u64 {
 }
 
 /// The backups that one made at this time can build on, the best first. Without any, it has to be whole.
-pub(super) fn bases(all: &[Saved], at: Timestamp) -> Vec<&Saved> {
+pub(super) fn bases<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, at: Timestamp) -> Vec<&'a Saved> {
+    let newest_full = all.iter().rposition(|saved| saved.base.is_none() && saved.at < at);
+    let all = &all[newest_full.unwrap_or(all.len())..];
+    // A store that has damaged one backup may have damaged its bases, too.
+    if all.iter().any(|saved| saved.at < at && damaged.contains(&saved.guid)) {
+        return Vec::new();
+    }
     let first = |same: &dyn Fn(Timestamp) -> bool| all.iter().find(|saved| same(saved.at) && saved.at < at);
     // Each month begins again, even in the middle of a week.
     let this_month = |other: Timestamp| month(other) == month(at);
@@ -76,8 +82,13 @@ pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
     Ok(chain)
 }
 
-/// The backups that can be removed, in an order that never leaves a backup without its base. `all` are ordered by age.
-pub(super) fn expired(all: &[Saved], keep: Keep) -> Vec<&Saved> {
+/// Whether a user has requested a backup. All releases date scheduled ones to the first microsecond of their minute.
+fn is_manual(saved: &Saved) -> bool {
+    !saved.at.0.is_multiple_of(60_000_000)
+}
+
+/// The newest backup, and the first one of each period that is kept.
+fn retained(all: &[Saved], keep: Keep) -> BTreeSet<Guid> {
     let mut kept: BTreeSet<Guid> = all.last().map(|newest| newest.guid).into_iter().collect();
     let rules: [(Period, usize); 4] =
         [(hour, keep.hourly), (day, keep.daily), (week, keep.weekly), (month, keep.monthly)];
@@ -85,6 +96,16 @@ pub(super) fn expired(all: &[Saved], keep: Keep) -> Vec<&Saved> {
         let first = |at: &usize| *at == 0 || period(all[*at - 1].at) != period(all[*at].at);
         kept.extend((0..all.len()).rev().filter(first).take(count).map(|at| all[at].guid));
     }
+    kept
+}
+
+/// The backups that can be removed, in an order that never leaves a backup without its base. `all` are ordered by age.
+pub(super) fn expired<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, keep: Keep, now: Timestamp) -> Vec<&'a Saved> {
+    // A damaged backup never displaces a good one. Nor does it expire early: most of its files can still be read.
+    let good: Vec<Saved> = all.iter().filter(|saved| !damaged.contains(&saved.guid)).copied().collect();
+    let mut kept = &retained(all, keep) | &retained(&good, keep);
+    let is_recent = |saved: &Saved| now.secs().saturating_sub(saved.at.secs()) / DAY < keep.daily as u64;
+    kept.extend(all.iter().filter(|saved| is_manual(saved) && is_recent(saved)).map(|saved| saved.guid));
     let mut users: Vec<Guid> = kept.iter().copied().collect();
     while let Some(user) = users.pop() {
         let base = all.iter().find(|saved| saved.guid == user).and_then(|saved| saved.base);
@@ -114,7 +135,7 @@ mod tests {
     fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<Saved> {
         let mut all: Vec<Saved> = Vec::new();
         for (number, at) in times.into_iter().enumerate() {
-            let base = bases(&all, at).first().map(|base| base.guid);
+            let base = bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
             all.push(Saved { at, guid: guid(number), base, bytes: 1 });
         }
         all
@@ -122,7 +143,7 @@ mod tests {
 
     /// Removes what retention does not keep, and says what is left: the days since that Monday.
     fn left(all: &[Saved], keep: Keep) -> Vec<u64> {
-        let gone: Vec<Saved> = expired(all, keep).into_iter().copied().collect();
+        let gone: Vec<Saved> = expired(all, &BTreeSet::new(), keep, at(0, 0)).into_iter().copied().collect();
         let mut rest = all.to_vec();
         for saved in gone {
             assert!(rest.iter().all(|other| other.base != Some(saved.guid)), "something builds on {saved}");
@@ -176,6 +197,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_manual_backup_is_kept_for_as_many_days_as_daily_ones() {
+        let mut all = made([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
+        all[1].at.0 += 1;
+        let gone = |now| expired(&all, &BTreeSet::new(), Keep { daily: 3, ..Keep::default() }, now);
+        assert_eq!(gone(at(3, 1)), [&all[2]]);
+        assert_eq!(gone(at(3, 2)), [&all[2], &all[1]]);
+    }
+
     /// As it is used: after each backup.
     #[test]
     fn retention_settles() {
@@ -183,9 +213,9 @@ mod tests {
         let mut all: Vec<Saved> = Vec::new();
         for number in 0..400 {
             let at = at(number as u64, 2);
-            let base = bases(&all, at).first().map(|base| base.guid);
+            let base = bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
             all.push(Saved { at, guid: guid(number), base, bytes: 1 });
-            let gone: Vec<Guid> = expired(&all, keep).iter().map(|saved| saved.guid).collect();
+            let gone: Vec<Guid> = expired(&all, &BTreeSet::new(), keep, at).iter().map(|saved| saved.guid).collect();
             all.retain(|saved| !gone.contains(&saved.guid));
             assert!(all.iter().all(|saved| chain(&all, saved.guid).is_ok()));
         }

@@ -7,6 +7,7 @@
 //! twice. The name is authenticated with the content: no object can take the place of another one.
 
 use std::fmt::{self, Debug};
+use std::io::Cursor;
 use std::sync::Arc;
 
 use basalt_runtime::spawn_blocking;
@@ -68,28 +69,33 @@ impl Key {
     }
 
     fn seal_now(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
-        let mut body = zstd::bulk::compress(content, LEVEL).ok()?;
-        let mut object = Vec::with_capacity(HEADER + body.len() + CHACHA20_POLY1305.tag_len());
+        let compressed = zstd::zstd_safe::compress_bound(content.len());
+        let mut object = Vec::with_capacity(HEADER + compressed + CHACHA20_POLY1305.tag_len());
         object.extend_from_slice(MAGIC);
         object.extend_from_slice(&VERSION.to_le_bytes());
         let mut salt = [0; SALT];
         SystemRandom::new().fill(&mut salt).ok()?;
         object.extend_from_slice(&salt);
         let aad = Aad::from([&object[..], name.as_bytes()].concat());
-        self.derive(&salt).ok()?.seal_in_place_append_tag(once(), aad, &mut body).ok()?;
-        object.extend_from_slice(&body);
+        let mut end = Cursor::new(object);
+        end.set_position(HEADER as u64);
+        zstd::bulk::Compressor::new(LEVEL).ok()?.compress_to_buffer(content, &mut end).ok()?;
+        let mut object = end.into_inner();
+        let tag = self.derive(&salt).ok()?.seal_in_place_separate_tag(once(), aad, &mut object[HEADER..]).ok()?;
+        object.extend_from_slice(tag.as_ref());
         Some(object)
     }
 
     /// Decrypts an object that should have this name.
     pub(super) async fn open(&self, name: &str, object: Bytes) -> Result<Vec<u8>, Error> {
         let (key, name) = (self.clone(), name.to_owned());
-        spawn_blocking("decrypt backup", move || key.open_now(&name, &object)).await?
+        spawn_blocking("decrypt backup", move || key.open_now(&name, object)).await?
     }
 
-    fn open_now(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+    fn open_now(&self, name: &str, object: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
+        let mut object = object.into();
         let wrong = |why: &str| Error::invalid(WHAT, format!("{name} {why}"));
-        let (head, body) = object.split_at_checked(HEADER).ok_or_else(|| wrong("is damaged: it is too short"))?;
+        let (head, body) = object.split_at_mut_checked(HEADER).ok_or_else(|| wrong("is damaged: it is too short"))?;
         let (magic, rest) = head.split_at(MAGIC.len());
         let (version, salt) = rest.split_at(2);
         if magic != MAGIC {
@@ -98,10 +104,8 @@ impl Key {
         if version != VERSION.to_le_bytes() {
             return Err(wrong("was written by a newer release"));
         }
-        let aad = Aad::from([head, name.as_bytes()].concat());
-        let mut body = body.to_vec();
-        let opened =
-            self.derive(salt).and_then(|key| key.open_in_place(once(), aad, &mut body).map(|plain| plain.len()));
+        let aad = Aad::from([&*head, name.as_bytes()].concat());
+        let opened = self.derive(salt).and_then(|key| key.open_in_place(once(), aad, body).map(|plain| plain.len()));
         let length = opened.map_err(|Unspecified| match name {
             HEAD => wrong(OTHER_KEY),
             _ => wrong("is damaged, or was made with another key"),
@@ -142,14 +146,14 @@ mod tests {
     fn only_the_same_object_opens() {
         let (key, other) = (key("a"), key("b"));
         let object = key.seal_now("x", b"hello").unwrap();
-        assert_eq!(key.open_now("x", &object).unwrap(), b"hello");
+        assert_eq!(key.open_now("x", &object[..]).unwrap(), b"hello");
         assert_ne!(object, key.seal_now("x", b"hello").unwrap(), "nobody sees what is the same");
-        assert!(other.open_now("x", &object).is_err() && key.open_now("y", &object).is_err());
+        assert!(other.open_now("x", &object[..]).is_err() && key.open_now("y", &object[..]).is_err());
         for at in 0..object.len() {
             assert!(key.open_now("x", &object[..at]).is_err(), "cut at {at}");
             let mut altered = object.clone();
             altered[at] ^= 1;
-            assert!(key.open_now("x", &altered).is_err(), "altered at {at}");
+            assert!(key.open_now("x", altered).is_err(), "altered at {at}");
         }
     }
 
@@ -157,8 +161,8 @@ mod tests {
     fn an_object_cannot_unpack_to_more_than_a_part() {
         let key = key("a");
         let object = key.seal_now("x", &vec![0; PART + 1]).unwrap();
-        assert!(key.open_now("x", &object).is_err());
+        assert!(key.open_now("x", &object[..]).is_err());
         let object = key.seal_now("x", &vec![0; PART]).unwrap();
-        assert_eq!(key.open_now("x", &object).unwrap().len(), PART);
+        assert_eq!(key.open_now("x", &object[..]).unwrap().len(), PART);
     }
 }

@@ -1,7 +1,12 @@
 //! Streams as objects: cut into parts that fit into memory, so that a call to the place can be repeated, and no store has to
 //! put pieces together.
 
+use std::collections::VecDeque;
+
+use basalt_runtime::{Task, spawn};
 use basalt_storage::{Error, Progress};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -10,6 +15,8 @@ use crate::store::WHAT;
 
 /// Bytes of the stream in one part.
 pub(super) const PART: usize = 8 << 20;
+/// Number of parts of a stream that are encrypted or transferred at once. Each takes up to twice its size in memory.
+const IN_FLIGHT: usize = 4;
 
 /// A stream in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -28,57 +35,69 @@ pub(super) fn name(stream: &str, number: u32) -> String {
 }
 
 impl Repository {
-    /// Stores a stream up to its end. While one part is uploaded, the next one is prepared.
+    /// Stores a stream up to its end. No upload outlasts a failed call, so the caller can remove the parts.
     pub(super) async fn store(
         &self,
         stream: &str,
         mut input: impl AsyncRead + Send + Unpin,
         progress: &Progress,
     ) -> Result<Parts, Error> {
-        let (mut parts, mut ready) = (Parts::default(), None::<(String, _)>);
-        loop {
-            let next = async {
-                let mut content = Vec::new();
-                let read = (&mut input).take(PART as u64).read_to_end(&mut content).await;
-                read.map(|_| content).map_err(|error| Error::io(WHAT, "read backup", error))
-            };
-            let sent = async {
-                match ready.take() {
-                    Some((name, object)) => self.store.put(&name, object).await,
-                    None => Ok(()),
+        let (mut parts, mut uploads) = (Parts::default(), FuturesUnordered::new());
+        let stored = async {
+            loop {
+                let content = next_part(&mut input).await?;
+                let is_last = content.len() < PART;
+                if !content.is_empty() {
+                    parts.bytes += content.len() as u64;
+                    progress.add(content.len() as u64);
+                    uploads.push(self.upload(name(stream, parts.count), content).join());
+                    parts.count += 1;
                 }
-            };
-            let (content, ()): (Vec<u8>, ()) = tokio::try_join!(next, sent)?;
-            if content.is_empty() {
-                return Ok(parts);
+                while (is_last || uploads.len() == IN_FLIGHT)
+                    && let Some(stored) = uploads.next().await
+                {
+                    parts.stored += stored??;
+                }
+                if is_last {
+                    return Ok(parts);
+                }
             }
-            let name = name(stream, parts.count);
-            parts.count += 1;
-            parts.bytes += content.len() as u64;
-            progress.add(content.len() as u64);
-            let object = self.key.seal(&name, content).await?;
-            parts.stored += object.len() as u64;
-            ready = Some((name, object));
-        }
+        };
+        let stored: Result<Parts, Error> = stored.await;
+        while uploads.next().await.is_some() {}
+        stored
     }
 
-    /// Writes a stream to `out`, which may stop to read before its end. While one part is written, the next one is fetched.
+    /// Starts to store a part. The task returns the size of the object.
+    fn upload(&self, name: String, content: Vec<u8>) -> Task<Result<u64, Error>> {
+        let repository = self.clone();
+        spawn("upload backup part", async move {
+            let object = repository.key.seal(&name, content).await?;
+            let size = object.len() as u64;
+            repository.store.put(&name, object).await.map(|()| size)
+        })
+    }
+
+    /// Writes a stream to `out`, which may stop to read before its end. Parts are fetched ahead.
     pub(super) async fn load(
         &self,
         stream: &str,
         parts: Parts,
         mut out: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), Error> {
-        let (mut ready, mut bytes) = (Vec::new(), 0);
-        for number in 0..=parts.count {
-            let next =
-                async { if number < parts.count { self.read(&name(stream, number)).await } else { Ok(Vec::new()) } };
-            let (next, written) = tokio::join!(next, out.write_all(&ready));
-            if written.is_err() {
+        let (mut downloads, mut numbers, mut bytes) = (VecDeque::new(), 0..parts.count, 0);
+        loop {
+            // Tasks, as requests would time out if they were not polled while `out` is busy.
+            for number in numbers.by_ref().take(IN_FLIGHT - downloads.len()) {
+                let (repository, name) = (self.clone(), name(stream, number));
+                downloads.push_back(spawn("download backup part", async move { repository.read(&name).await }));
+            }
+            let Some(download) = downloads.pop_front() else { break };
+            let content = download.join().await??;
+            if out.write_all(&content).await.is_err() {
                 return Ok(());
             }
-            ready = next?;
-            bytes += ready.len() as u64;
+            bytes += content.len() as u64;
         }
         if bytes == parts.bytes {
             Ok(())
@@ -86,4 +105,11 @@ impl Repository {
             Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes instead of {}", parts.bytes)))
         }
     }
+}
+
+/// Reads [`PART`] bytes, or fewer at the end of the stream.
+async fn next_part(input: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
+    let mut content = Vec::with_capacity(PART);
+    let read = input.take(PART as u64).read_to_end(&mut content).await;
+    read.map(|_| content).map_err(|error| Error::io(WHAT, "read backup", error))
 }

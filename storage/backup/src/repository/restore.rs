@@ -24,6 +24,7 @@ impl Repository {
         check: bool,
         progress: &Progress,
     ) -> Result<(), Error> {
+        self.store.begin_transfer();
         let chain = chain::chain(&self.saved(series).await?, guid)?;
         let mut build = match store.streams.build(to, None).await? {
             Built::Already(_) => return Ok(()),
@@ -48,6 +49,10 @@ impl Repository {
         if check && let Some(newest) = chain.last() {
             let attached = build.state(true, None).await?;
             self.check((series, newest), &attached).await?;
+            // The objects were repaired, or the fault has passed.
+            if let Err(error) = self.unmark(series, |guid| chain.iter().any(|saved| saved.guid == guid)).await {
+                tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot mark a backup as good");
+            }
         }
         build.finish().await?;
         Ok(())
@@ -71,7 +76,10 @@ impl Repository {
         compared?;
         match counted {
             Ok(0) => Ok(()),
-            Ok(_) | Err(_) => Err(Error::invalid(WHAT, "what was restored differs from what was saved")),
+            Ok(_) | Err(_) => {
+                self.mark_damaged(series, saved.guid).await;
+                Err(Error::invalid(WHAT, "what was restored differs from what was saved"))
+            }
         }
     }
 }

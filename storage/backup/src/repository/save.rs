@@ -43,15 +43,31 @@ pub struct Draft {
 
 impl Repository {
     /// Stores all of a state that the series does not have. `None` if this backup is complete already. `progress` counts the
-    /// bytes that were stored, before they were compressed.
+    /// bytes that were stored, before they were compressed. A failed call removes what it has stored.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
+        self.store.begin_transfer();
+        self.sweep(source.series, |_| true).await?;
         let all = self.saved(source.series).await?;
         if all.iter().any(|saved| saved.guid == source.guid) {
             return Ok(None);
         }
-        self.sweep(source.series, |_| true).await?;
+        let draft = self.draft(source, &all, progress).await;
+        if draft.is_err() {
+            self.remove_incomplete(source.series, source.guid).await;
+        }
+        draft.map(Some)
+    }
+
+    /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
+    pub async fn remove_incomplete(&self, series: VolumeId, guid: Guid) {
+        if let Err(error) = self.sweep(series, |found| found == guid).await {
+            tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot remove the data of a failed backup");
+        }
+    }
+
+    async fn draft(&self, source: &Source, all: &[Saved], progress: &Progress) -> Result<Draft, Error> {
         let directory = manifest::data(source.series, source.guid);
-        let (base, changes) = self.changes(source, &all, &directory, progress).await?;
+        let (base, changes) = self.changes(source, all, &directory, progress).await?;
         let described = self.describe(source, &directory, progress).await?;
         let saved = Saved {
             at: source.at,
@@ -62,13 +78,22 @@ impl Repository {
         let mut manifest = Manifest::new(saved, source.subject.clone());
         manifest.disk = delta::disk_size(source.state.clone()).await?;
         (manifest.changes, manifest.description) = (changes, described);
-        Ok(Some(Draft { series: source.series, manifest }))
+        Ok(Draft { series: source.series, manifest })
     }
 
     /// Makes a draft a backup, at once. The caller has made sure that it is still wanted: if somebody else has removed parts of
     /// it meanwhile, this is an error.
     pub async fn complete(&self, draft: Draft) -> Result<Saved, Error> {
-        let Draft { series, manifest } = draft;
+        let (series, guid) = (draft.series, draft.manifest.saved.guid);
+        let saved = self.commit(draft).await;
+        // Without an answer, the manifest may still arrive.
+        if saved.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
+            self.remove_incomplete(series, guid).await;
+        }
+        saved
+    }
+
+    async fn commit(&self, Draft { series, manifest }: Draft) -> Result<Saved, Error> {
         let (saved, all) = (manifest.saved, self.saved(series).await?);
         let mut is_whole = saved.base.is_none_or(|base| chain(&all, base).is_ok());
         for (kind, parts) in [(CHANGES, manifest.changes), (DESCRIPTION, manifest.description)] {
@@ -113,7 +138,8 @@ impl Repository {
         directory: &str,
         progress: &Progress,
     ) -> Result<(Option<Manifest>, Parts), Error> {
-        for base in bases(all, source.at) {
+        let damaged = self.damaged(source.series, all).await?;
+        for base in bases(all, &damaged, source.at) {
             let failed = match self.base(source.series, all, base.guid).await {
                 Ok(found) => match self.compare(source, Some(&found), directory, progress).await? {
                     Ok(changes) => return Ok((Some(found), changes)),
@@ -136,6 +162,7 @@ impl Repository {
         for saved in chain(all, guid)? {
             let manifest = self.manifest(series, &saved).await?;
             if self.count(series, &manifest, CHANGES).await? != manifest.changes.count as usize {
+                self.mark_damaged(series, saved.guid).await;
                 return Err(Error::invalid(WHAT, format!("parts of backup {} are missing", saved.guid)));
             }
             last = Some(manifest);
@@ -207,13 +234,14 @@ impl Repository {
 
     /// Removes what killed runs have left: data that no manifest names. One with another name counts, too: a later release may
     /// have written it, or a program that copies files has renamed it.
-    async fn sweep(&self, series: VolumeId, is_over: impl Fn(Guid) -> bool) -> Result<(), Error> {
+    pub(super) async fn sweep(&self, series: VolumeId, is_over: impl Fn(Guid) -> bool) -> Result<(), Error> {
         let names = self.store.list(&manifest::all_data(series)).await?;
         let manifests = self.store.list(&manifest::directory(series)).await?;
         let is_named = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
         let there = names.iter().filter_map(|name| name.parse().ok());
         let left: Vec<Guid> = there.filter(|guid| is_over(*guid) && !is_named(guid)).collect();
         for guid in left {
+            self.unmark(series, |marked| marked == guid).await?;
             self.store.clear(&manifest::data(series, guid)).await?;
         }
         Ok(())

@@ -155,7 +155,7 @@ async fn each_state_comes_back() {
     assert_eq!(repository.series().await.unwrap(), [SERIES]);
     // What others build on stays until they go.
     assert_eq!(repository.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
-    repository.prune(SERIES, Keep { daily: 2, ..Keep::default() }).await.unwrap();
+    repository.prune(SERIES, Keep { daily: 2, ..Keep::default() }, Timestamp(MONDAY)).await.unwrap();
     let left: Vec<Guid> = repository.saved(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
     assert_eq!(left, [guid(0), guid(7), guid(8), guid(9)]);
     assert!(bed.restored(&repository, 9).await.unwrap() && bed.restored(&repository, 8).await.unwrap());
@@ -300,26 +300,32 @@ struct Cut {
     inner: Directory,
     left: AtomicUsize,
     loses_reply: bool,
+    /// Whether it is full instead: only uploads count, and fail.
+    fills: bool,
 }
 
 impl Cut {
     async fn call<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let left = self.left.load(Ordering::SeqCst);
-        self.left.store(left.saturating_sub(1), Ordering::SeqCst);
+        if self.fills { work.await } else { self.counted(work).await }
+    }
+
+    async fn counted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let left = self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).unwrap_or(0);
         if left > 1 {
             return work.await;
         }
         if left == 1 && self.loses_reply {
             let _ = work.await;
         }
-        Err(Error::Host { place: "target".into(), step: "answer".into(), source: "cut off".into() })
+        let kind = if self.fills { std::io::ErrorKind::StorageFull } else { std::io::ErrorKind::TimedOut };
+        Err(Error::io("target", "answer", kind))
     }
 }
 
 #[async_trait]
 impl ObjectStore for Cut {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
-        self.call(self.inner.put(name, object)).await
+        self.counted(self.inner.put(name, object)).await
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, Error> {
@@ -341,7 +347,7 @@ impl ObjectStore for Cut {
 
 /// As if the member had been killed, or the place had gone, at each step of a backup with its clean-up.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_whole_backups_are_ever_visible() {
+async fn an_interrupted_backup_or_prune_leaves_only_complete_backups() {
     let keep = Keep { daily: 1, ..Keep::default() };
     for loses_reply in [false, true] {
         let (mut calls, mut done) = (2, false);
@@ -351,11 +357,12 @@ async fn only_whole_backups_are_ever_visible() {
             for day in 0..3 {
                 bed.save(&repository, day).await.unwrap();
             }
-            let cut = Cut { inner: Directory::new(bed.target()), left: AtomicUsize::new(calls), loses_reply };
+            let cut =
+                Cut { inner: Directory::new(bed.target()), left: AtomicUsize::new(calls), loses_reply, fills: false };
             let run = async {
                 let repository = Repository::open(Arc::new(cut), key("a")).await?;
                 bed.save(&repository, 3).await?;
-                repository.prune(SERIES, keep).await
+                repository.prune(SERIES, keep, Timestamp(MONDAY)).await
             };
             done = run.await.is_ok();
             for saved in repository.saved(SERIES).await.unwrap() {
@@ -364,10 +371,13 @@ async fn only_whole_backups_are_ever_visible() {
             }
             // The next run finishes, and removes what this one has left.
             bed.save(&repository, 3).await.unwrap();
-            repository.prune(SERIES, keep).await.unwrap();
+            repository.prune(SERIES, keep, Timestamp(MONDAY)).await.unwrap();
             let left = repository.saved(SERIES).await.unwrap();
             assert_eq!(left.iter().map(|saved| saved.guid).collect::<Vec<_>>(), [guid(0), guid(3)], "{calls} calls");
             assert!(bed.restored(&repository, 3).await.unwrap());
+            let data = bed.store().list(&manifest::all_data(SERIES)).await.unwrap();
+            assert_eq!(data.len(), 2, "{calls} calls: {data:?}");
+            assert!(repository.damaged(SERIES, &left).await.unwrap().is_empty(), "an outage is no damage");
             calls += 1;
         }
         assert!(calls > 15, "{calls}");
@@ -461,5 +471,51 @@ async fn single_files_are_read_as_they_were_saved() {
         {
             assert!(read(path).await.unwrap_err().to_string().contains(why), "{path}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_does_not_fit_leaves_nothing() {
+    let bed = Bed::new(1, 9);
+    std::fs::write(bed.days[0].join("rootfs/large"), vec![1; parts::PART]).unwrap();
+    bed.repository().await;
+    // Two parts of changes, the description and the manifest.
+    for upload in 1..=4 {
+        let left = AtomicUsize::new(upload);
+        let full = Cut { inner: Directory::new(bed.target()), left, loses_reply: false, fills: true };
+        let repository = Repository::open(Arc::new(full), key("a")).await.unwrap();
+        assert_eq!(bed.save(&repository, 0).await.unwrap_err().kind(), ErrorKind::NoSpace);
+        assert_eq!(bed.objects(), [bed.target().join(HEAD)], "upload {upload}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_remembered_and_the_next_backup_is_full() {
+    for (day, affected, retained) in [(0, &[0, 1, 2][..], 2), (2, &[2], 3)] {
+        let bed = Bed::new(5, 3_000);
+        let repository = bed.repository().await;
+        for day in 0..3 {
+            bed.save(&repository, day).await.unwrap();
+        }
+        let flip = || {
+            let part = bed.target().join(manifest::data(SERIES, guid(day))).join("c000000");
+            let mut content = std::fs::read(&part).unwrap();
+            content[60] ^= 1;
+            std::fs::write(part, content).unwrap();
+        };
+        let saved = async || repository.saved(SERIES).await.unwrap();
+        let damaged = async || repository.damaged(SERIES, &saved().await).await.unwrap();
+        flip();
+        bed.restored(&bed.repository().await, 2).await.unwrap_err();
+        assert_eq!(damaged().await, affected.iter().copied().map(guid).collect());
+        repository.prune(SERIES, Keep::default(), Timestamp(MONDAY)).await.unwrap();
+        assert_eq!(saved().await.len(), retained, "the newest good backup stays");
+        for (day, base) in [(3, None), (4, Some(guid(3)))] {
+            bed.save(&repository, day).await.unwrap();
+            assert_eq!(saved().await.last().unwrap().base, base);
+            assert!(bed.restored(&repository, day).await.unwrap());
+        }
+        flip();
+        assert!(bed.restored(&repository, 2).await.unwrap() && damaged().await.is_empty(), "it was repaired");
     }
 }

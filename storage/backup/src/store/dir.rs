@@ -89,8 +89,9 @@ impl ObjectStore for Directory {
 
     async fn get(&self, name: &str) -> Result<Bytes, Error> {
         self.work("read backup", name, |tree, name| {
-            let mut object = Vec::new();
-            tree.open_file(name)?.take(LARGEST as u64 + 1).read_to_end(&mut object)?;
+            let file = tree.open_file(name)?;
+            let mut object = Vec::with_capacity(file.metadata()?.len().min(LARGEST as u64) as usize);
+            file.take(LARGEST as u64 + 1).read_to_end(&mut object)?;
             if object.len() > LARGEST {
                 Err(io::Error::new(ErrorKind::InvalidData, "an object is too large"))
             } else {

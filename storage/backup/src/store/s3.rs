@@ -1,6 +1,9 @@
 //! S3 stores: buckets that backups are kept in. `rusty-s3` signs the URLs; the requests are sent like all others here, so the
 //! addresses of a store are checked, too.
 
+mod retry;
+mod versions;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,28 +15,33 @@ use basalt_model::backup_target::BackupTarget;
 use basalt_model::instance::Config;
 use basalt_model::keys::{backup_target as keys, cluster};
 use basalt_remote::error::Error;
-use basalt_remote::fetch::{Answer, Fetcher, ServerAccess};
+use basalt_remote::fetch::{Fetcher, ServerAccess};
+use basalt_remote::pool::ConnectionPool;
 use basalt_remote::proxy::Proxies;
 use basalt_remote::url::Url;
-use basalt_runtime::{Backoff, chain};
+use basalt_runtime::{chain, spawn_blocking};
 use basalt_storage::Error as StorageError;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
+use md5::{Digest, Md5};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
 use crate::store::{LARGEST, ObjectStore};
+use retry::Retry;
 
 /// How long a signed URL is valid: the clocks of both sides may differ.
 const VALID: Duration = Duration::from_secs(900);
 /// Time limit for one object, over the slowest connection that is of any use.
 const TIMEOUT: Duration = Duration::from_secs(900);
-/// How often a request is sent if the store cannot be reached, or is overloaded.
-const TRIES: usize = 5;
-/// Number of objects that are removed at once.
-const AT_ONCE: usize = 16;
+/// Number of entries on one page of a listing.
+const PAGE: u16 = 1000;
+/// The one checksum that all stores verify. Buckets with Object Lock refuse uploads without one.
+const CONTENT_MD5: &str = "content-md5";
+/// Codes of client errors that a retry can fix.
+const TRANSIENT: [&str; 5] = ["BadDigest", "IncompleteBody", "OperationAborted", "RequestTimeout", "SlowDown"];
 
 /// Access to S3 stores from this node.
 #[derive(Debug, Clone)]
@@ -50,6 +58,15 @@ struct BucketStore {
     credentials: Credentials,
     /// Ends in a slash, unless it is empty.
     prefix: String,
+    connections: ConnectionPool,
+    retry: Retry,
+}
+
+/// The body of a request.
+struct Upload {
+    object: Bytes,
+    /// In Base64.
+    md5: String,
 }
 
 /// Login for a store, in the format of AWS's file `credentials`.
@@ -98,7 +115,8 @@ impl Stores {
             "" => String::new(),
             directory => format!("{directory}/"),
         };
-        Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix }))
+        let (connections, retry) = Default::default();
+        Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
     }
 
     async fn access(&self) -> Result<ServerAccess, Error> {
@@ -110,40 +128,34 @@ impl Stores {
 
 impl BucketStore {
     /// Sends a request, again if it fails for a reason that may pass: it can be repeated. Returns the body of the answer.
-    async fn call(&self, method: Method, url: impl Fn() -> String, body: Bytes) -> Result<Bytes, StorageError> {
-        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-        let mut tries = 1;
-        loop {
-            let once = tokio::time::timeout(TIMEOUT, self.once(&method, &url(), body.clone())).await;
-            let failure = match once {
-                Ok(Ok(body)) => return Ok(body),
-                Ok(Err(Failure { error, passes: false })) => return Err(error),
-                Ok(Err(failure)) => failure.error,
-                Err(_) => self.lost("no answer in time"),
-            };
-            if tries == TRIES {
-                return Err(failure);
-            }
-            tries += 1;
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
+    async fn call(
+        &self,
+        method: Method,
+        url: impl Fn() -> String,
+        upload: Option<&Upload>,
+    ) -> Result<Bytes, StorageError> {
+        self.retry.run(|| Box::pin(self.once(&method, url(), upload))).await
     }
 
-    async fn once(&self, method: &Method, url: &str, body: Bytes) -> Result<Bytes, Failure> {
+    async fn once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
         let failed = |error: Error| match error {
-            Error::Unreachable { .. } => Failure { error: self.lost(chain(&error)), passes: true },
-            error => Failure { error: self.invalid(chain(&error)), passes: false },
+            Error::Unreachable { .. } | Error::Broken { .. } => self.lost(chain(&error)),
+            error => self.invalid(chain(&error)),
         };
-        let url = Url::parse(url).map_err(failed)?;
+        let url = Url::parse(&url).map_err(failed)?;
         let access = self.stores.access().await.map_err(failed)?;
-        let mut request = Request::builder().method(method.clone()).uri("/");
-        if !body.is_empty() {
+        let request = Request::builder().method(method.clone()).uri("/");
+        let request = match upload {
             // With a type, the answer may take as long as the upload.
-            request = request.header(CONTENT_TYPE, "application/octet-stream");
-        }
-        let request = request.body(Body::from(body)).map_err(|error| failed(Error::refused(&url, error)))?;
-        let (status, answer) = self.stores.fetcher.once(&access, &url, request).await.map_err(failed)?;
-        let text = read(answer).await.map_err(|error| Failure { error: self.lost(chain(&error)), passes: true })?;
+            Some(Upload { object, md5 }) => request
+                .header(CONTENT_TYPE, "application/octet-stream")
+                .header(CONTENT_MD5, md5)
+                .body(Body::from(object.clone())),
+            None => request.body(Body::empty()),
+        };
+        let request = request.map_err(|error| failed(Error::refused(&url, error)))?;
+        let answer = tokio::time::timeout(TIMEOUT, self.connections.exchange(&access, &url, request, LARGEST)).await;
+        let (status, text) = answer.map_err(|_| self.lost("no answer in time"))?.map_err(failed)?;
         if status.is_success() { Ok(text) } else { Err(self.refused(status, &String::from_utf8_lossy(&text))) }
     }
 
@@ -157,7 +169,7 @@ impl BucketStore {
     }
 
     /// What an error of the store means. Its text is XML.
-    fn refused(&self, status: StatusCode, text: &str) -> Failure {
+    fn refused(&self, status: StatusCode, text: &str) -> StorageError {
         let part = |name: &str| {
             let (_, rest) = text.split_once(&format!("<{name}>"))?;
             Some(rest.split_once('<')?.0.chars().take(300).collect::<String>())
@@ -166,17 +178,16 @@ impl BucketStore {
         let said = [code.clone(), part("Message").unwrap_or_default()].join(" ");
         let what = format!("bucket {}", self.bucket.name());
         let why = format!("the object store returned {status}: {said}");
-        let error = match status {
+        match status {
             StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what },
-            StatusCode::INSUFFICIENT_STORAGE => {
+            _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => {
                 StorageError::NoSpace { place: what, step: "store backup".into(), source: why.into() }
             }
-            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-                return Failure { error: self.lost(why), passes: true };
-            }
+            StatusCode::NOT_IMPLEMENTED => self.invalid(why),
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.lost(why),
+            _ if status.is_server_error() || TRANSIENT.contains(&code.as_str()) => self.lost(why),
             _ => self.invalid(why),
-        };
-        Failure { error, passes: false }
+        }
     }
 
     /// Names below a prefix: of all objects, or with `flat` of those and the directories right there.
@@ -186,6 +197,7 @@ impl BucketStore {
             let url = || {
                 let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
                 list.with_prefix(prefix);
+                list.query_mut().insert("max-keys", PAGE.to_string());
                 if flat {
                     list.with_delimiter("/");
                 }
@@ -194,7 +206,7 @@ impl BucketStore {
                 }
                 list.sign(VALID).to_string()
             };
-            let page = self.call(Method::GET, url, Bytes::new()).await?;
+            let page = self.call(Method::GET, url, None).await?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
             let page =
                 page.map_err(|error| self.lost(format!("it returned a listing that cannot be parsed: {error}")))?;
@@ -202,8 +214,7 @@ impl BucketStore {
             names.extend(page.common_prefixes.into_iter().map(|directory| directory.prefix));
             token = page.next_continuation_token;
             if token.is_none() {
-                // Whatever the store says: with another name, a removal would be that of something else, even of the bucket.
-                names.retain(|name| name.starts_with(prefix) && !name.split('/').any(|part| part == ".."));
+                names.retain(|name| is_below(name, prefix));
                 return Ok(names);
             }
         }
@@ -214,14 +225,11 @@ impl BucketStore {
         let slash = if directory.is_empty() { "" } else { "/" };
         format!("{}{directory}{slash}", self.prefix)
     }
+}
 
-    async fn delete(&self, key: &str) -> Result<(), StorageError> {
-        let url = || self.bucket.delete_object(Some(&self.credentials), key).sign(VALID).to_string();
-        match self.call(Method::DELETE, url, Bytes::new()).await {
-            Ok(_) | Err(StorageError::NotFound { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
+/// Listings are untrusted: with another name, a removal would be that of something else, even of the bucket.
+fn is_below(name: &str, prefix: &str) -> bool {
+    name.starts_with(prefix) && !name.split('/').any(|part| part == "..")
 }
 
 /// Returns the bucket that a configuration names.
@@ -238,36 +246,21 @@ fn bucket(config: &Config) -> Result<Bucket, StorageError> {
     })
 }
 
-/// Why a request has failed, and whether it may succeed later.
-struct Failure {
-    error: StorageError,
-    passes: bool,
-}
-
-/// Reads the whole body. Each piece has its deadline.
-async fn read(mut answer: Answer) -> Result<Bytes, Error> {
-    let mut all = Vec::new();
-    while let Some(bytes) = answer.chunk().await? {
-        if all.len() + bytes.len() > LARGEST {
-            return Err(Error::broken(&answer.url, "returns more than was stored"));
-        }
-        all.extend_from_slice(&bytes);
-    }
-    Ok(all.into())
-}
-
 #[async_trait]
 impl ObjectStore for BucketStore {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), StorageError> {
         let key = format!("{}{name}", self.prefix);
-        let url = || self.bucket.put_object(Some(&self.credentials), &key).sign(VALID).to_string();
-        self.call(Method::PUT, url, object).await.map(drop)
+        let checksum = move || Upload { md5: BASE64_STANDARD.encode(Md5::digest(&object)), object };
+        let upload = spawn_blocking("checksum backup", checksum).await?;
+        let mut put = self.bucket.put_object(Some(&self.credentials), &key);
+        put.headers_mut().insert(CONTENT_MD5, upload.md5.as_str());
+        self.call(Method::PUT, || put.sign(VALID).to_string(), Some(&upload)).await.map(drop)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         let key = format!("{}{name}", self.prefix);
         let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(VALID).to_string();
-        self.call(Method::GET, url, Bytes::new()).await
+        self.call(Method::GET, url, None).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StorageError> {
@@ -278,13 +271,15 @@ impl ObjectStore for BucketStore {
     }
 
     async fn remove(&self, name: &str) -> Result<(), StorageError> {
-        self.delete(&format!("{}{name}", self.prefix)).await
+        self.erase_object(&format!("{}{name}", self.prefix)).await
     }
 
     async fn clear(&self, directory: &str) -> Result<(), StorageError> {
-        let names = self.names(&self.inside(directory), false).await?;
-        let removals = stream::iter(names).map(|name| async move { self.delete(&name).await });
-        removals.buffer_unordered(AT_ONCE).try_collect::<()>().await
+        self.erase_below(&self.inside(directory)).await
+    }
+
+    fn begin_transfer(&self) {
+        self.retry.begin_transfer();
     }
 }
 

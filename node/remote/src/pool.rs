@@ -1,0 +1,61 @@
+//! Persistent connections to one server.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{Request, StatusCode};
+
+use crate::error::Error;
+use crate::fetch::{Connection, ServerAccess};
+use crate::url::Url;
+
+/// How long a connection may have been idle: firewalls drop idle ones without notice.
+const IDLE: Duration = Duration::from_secs(15);
+
+/// Idle connections, at most as many as there were concurrent requests. Dropping the pool closes them.
+#[derive(Debug, Default)]
+pub struct ConnectionPool {
+    idle: Mutex<Vec<(Instant, Connection)>>,
+}
+
+impl ConnectionPool {
+    /// Sends a request, and returns the status and a body of at most `limit` bytes. All URLs must name the same server.
+    ///
+    /// # Errors
+    /// The address is refused, or the connection fails. The server may have executed the request nevertheless.
+    pub async fn exchange(
+        &self,
+        access: &ServerAccess,
+        url: &Url,
+        request: Request<Body>,
+        limit: usize,
+    ) -> Result<(StatusCode, Bytes), Error> {
+        let connection = match self.take().await {
+            Some(connection) => connection,
+            None => Connection::open(access, url).await?,
+        };
+        // If one connection is broken, the others probably are, too.
+        let (status, mut answer) = connection.request(url, request).await.inspect_err(|_| self.idle().clear())?;
+        let body = answer.read_to_end(limit).await?;
+        // After an error, the server may not have read all of the request, and a retry may reach a better one.
+        if status.is_success() {
+            self.idle().push((Instant::now(), answer.connection));
+        }
+        Ok((status, body.into()))
+    }
+
+    async fn take(&self) -> Option<Connection> {
+        loop {
+            let (since, mut connection) = self.idle().pop()?;
+            if since.elapsed() < IDLE && connection.is_ready().await {
+                return Some(connection);
+            }
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, Connection)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,60 @@
+//! Records which backups are damaged. The marks are in the repository, as the member or cluster that finds the damage need
+//! not be the one that makes the next backup.
+
+use std::collections::BTreeSet;
+
+use basalt_model::VolumeId;
+use basalt_storage::{Error, Guid};
+
+use super::Repository;
+use super::chain::chain;
+use super::manifest::{DATA, Saved};
+use super::save::CHANGES;
+
+fn directory(series: VolumeId) -> String {
+    format!("damaged/{series}")
+}
+
+/// The backup that cannot be restored without this object. No restore needs a description.
+pub(super) fn needed_by(object: &str) -> Option<(VolumeId, Guid)> {
+    match object.split('/').collect::<Vec<_>>()[..] {
+        [DATA, series, guid, part] if part.starts_with(CHANGES) => Some((series.parse().ok()?, guid.parse().ok()?)),
+        [_, series, manifest] => Some((series.parse().ok()?, Saved::parse(manifest)?.guid)),
+        _ => None,
+    }
+}
+
+impl Repository {
+    /// Of `all` backups of a series, returns those that were found damaged, or depend on one that is damaged or missing.
+    pub async fn damaged(&self, series: VolumeId, all: &[Saved]) -> Result<BTreeSet<Guid>, Error> {
+        let marked = self.marked(series).await?;
+        let is_good =
+            |guid| chain(all, guid).is_ok_and(|chain| chain.iter().all(|saved| !marked.contains(&saved.guid)));
+        Ok(all.iter().map(|saved| saved.guid).filter(|guid| !is_good(*guid)).collect())
+    }
+
+    /// A failure is only logged: the caller reports the damage itself, and the repository may be read-only.
+    pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
+        let name = format!("{}/{guid}", directory(series));
+        let marked = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
+        if let Err(error) = marked.await {
+            let error = basalt_runtime::chain(&error);
+            tracing::warn!(%series, %guid, error, "cannot mark a backup as damaged: delete it, so that no new one uses it");
+        }
+    }
+
+    /// Removes the marks of the selected backups.
+    pub(super) async fn unmark(&self, series: VolumeId, is_selected: impl Fn(Guid) -> bool) -> Result<(), Error> {
+        for guid in self.marked(series).await? {
+            if is_selected(guid) {
+                self.store.remove(&format!("{}/{guid}", directory(series))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn marked(&self, series: VolumeId) -> Result<BTreeSet<Guid>, Error> {
+        let names = self.store.list(&directory(series)).await?;
+        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+}

@@ -1,0 +1,68 @@
+//! Repeats failed requests: for minutes during a transfer, and otherwise only briefly, as a user waits for the answer.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use basalt_runtime::{Backoff, chain};
+use basalt_storage::{Error, ErrorKind};
+use tokio::time::Instant;
+
+/// How long a request is repeated outside of a transfer, from its start.
+const BRIEF: Duration = Duration::from_secs(2);
+/// How long a request of a transfer is repeated, from its first failure: enough for a store to restart.
+const LONG: Duration = Duration::from_secs(600);
+
+/// The retry policy of one open repository.
+#[derive(Debug, Default)]
+pub(super) struct Retry {
+    in_transfer: AtomicBool,
+}
+
+impl Retry {
+    pub(super) fn begin_transfer(&self) {
+        self.in_transfer.store(true, Ordering::Relaxed);
+    }
+
+    /// Repeats a request while it fails with [`ErrorKind::Host`].
+    pub(super) async fn run<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(20));
+        let (started, mut first_failure) = (Instant::now(), None);
+        loop {
+            let error = match request().await {
+                Err(error) if error.kind() == ErrorKind::Host => error,
+                done => return done,
+            };
+            let failed = *first_failure.get_or_insert_with(Instant::now);
+            let deadline = if self.in_transfer.load(Ordering::Relaxed) { failed + LONG } else { started + BRIEF };
+            if Instant::now() >= deadline {
+                // The transfer has failed. Its other requests and its clean-up must not wait as long again.
+                self.in_transfer.store(false, Ordering::Relaxed);
+                return Err(error);
+            }
+            tracing::info!(error = chain(&error), "repeating a request to an S3 store");
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_transfer_outlasts_an_outage_of_minutes() {
+        let retry = Retry::default();
+        let survives = async |seconds| {
+            let end = Instant::now() + Duration::from_secs(seconds);
+            let down = || Error::io("bucket", "connect", std::io::ErrorKind::ConnectionRefused);
+            retry.run(|| std::future::ready(if Instant::now() < end { Err(down()) } else { Ok(()) })).await.is_ok()
+        };
+        assert!(survives(1).await && !survives(10).await);
+        retry.begin_transfer();
+        assert!(survives(590).await && survives(590).await && !survives(700).await);
+        assert!(!survives(10).await, "the clean-up does not wait");
+    }
+}

@@ -1,0 +1,116 @@
+//! Deletes objects with all their versions: in a versioned bucket, deleting a name frees no space.
+//!
+//! Where Object Lock or the permissions forbid that, the name is deleted, and the versions are left to a lifecycle rule.
+
+use std::collections::BTreeMap;
+
+use basalt_storage::{Error, ErrorKind};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::Method;
+use instant_xml::FromXml;
+use rusty_s3::S3Action;
+
+use super::{BucketStore, PAGE, VALID, is_below};
+
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+/// Number of objects that are removed at once.
+const AT_ONCE: usize = 16;
+/// The version of an object that was stored without versioning.
+const UNVERSIONED: &str = "null";
+
+#[derive(FromXml)]
+#[xml(rename = "ListVersionsResult", ns(NAMESPACE))]
+struct Page {
+    #[xml(rename = "IsTruncated")]
+    is_truncated: bool,
+    #[xml(rename = "NextKeyMarker")]
+    next_key: Option<String>,
+    #[xml(rename = "NextVersionIdMarker")]
+    next_version: Option<String>,
+    versions: Vec<Version>,
+}
+
+#[derive(FromXml)]
+#[xml(ns(NAMESPACE))]
+struct Version {
+    #[xml(rename = "Key")]
+    key: String,
+    #[xml(rename = "VersionId")]
+    id: String,
+}
+
+/// The ids of the versions of each key, newest first.
+type Versions = BTreeMap<String, Vec<String>>;
+
+impl BucketStore {
+    pub(super) async fn erase_object(&self, key: &str) -> Result<(), Error> {
+        let versions = self.versions(key).await?.and_then(|mut all| all.remove(key));
+        self.erase(key, &versions.unwrap_or_default()).await
+    }
+
+    pub(super) async fn erase_below(&self, prefix: &str) -> Result<(), Error> {
+        let all = match self.versions(prefix).await? {
+            Some(all) => all,
+            None => self.names(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
+        };
+        let removals = stream::iter(all).map(|(key, versions)| async move { self.erase(&key, &versions).await });
+        removals.buffer_unordered(AT_ONCE).try_collect().await
+    }
+
+    async fn erase(&self, key: &str, versions: &[String]) -> Result<(), Error> {
+        if versions.iter().all(|id| id == UNVERSIONED) {
+            return self.delete(key, None).await;
+        }
+        // Oldest first, so that an interruption never makes an old version the current one.
+        for id in versions.iter().rev() {
+            match self.delete(key, Some(id)).await {
+                Err(error) if error.kind() == ErrorKind::Invalid => return self.delete(key, None).await,
+                deleted => deleted?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, key: &str, version: Option<&str>) -> Result<(), Error> {
+        let mut delete = self.bucket.delete_object(Some(&self.credentials), key);
+        if let Some(id) = version {
+            delete.query_mut().insert("versionId", id);
+        }
+        match self.call(Method::DELETE, || delete.sign(VALID).to_string(), None).await {
+            Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// `None` if the store does not list versions, or not for these credentials.
+    async fn versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
+        let (mut all, mut after) = (Versions::new(), None::<(String, String)>);
+        loop {
+            // The library has no such action; an empty key addresses the bucket.
+            let mut list = self.bucket.get_object(Some(&self.credentials), "");
+            let query = list.query_mut();
+            query.insert("versions", "");
+            query.insert("prefix", prefix);
+            query.insert("max-keys", PAGE.to_string());
+            if let Some((key, version)) = after {
+                query.insert("key-marker", key);
+                query.insert("version-id-marker", version);
+            }
+            let text = match self.call(Method::GET, || list.sign(VALID).to_string(), None).await {
+                Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
+                text => text?,
+            };
+            let Ok(page) = instant_xml::from_str::<Page>(&String::from_utf8_lossy(&text)) else { return Ok(None) };
+            for version in page.versions.into_iter().filter(|version| is_below(&version.key, prefix)) {
+                all.entry(version.key).or_default().push(version.id);
+            }
+            if !page.is_truncated {
+                return Ok(Some(all));
+            }
+            after = page.next_key.zip(page.next_version).filter(|(key, _)| !key.is_empty());
+            if after.is_none() {
+                return Ok(None);
+            }
+        }
+    }
+}
