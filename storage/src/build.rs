@@ -7,6 +7,7 @@
 //! ```
 
 use std::fmt::Debug;
+use std::path::PathBuf;
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
@@ -38,6 +39,12 @@ pub trait Build: Send + Debug {
     /// Makes the present state a snapshot, newer than all others of the volume. `guid` is the name that the state has
     /// elsewhere. An id that the volume has already is [`Error::Invalid`], and so is content of another kind.
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error>;
+
+    /// The directory of the snapshot that was just made, if the pool has one before the volume is complete. It can be read
+    /// while the next state is filled.
+    fn last_snapshot(&self) -> Option<PathBuf> {
+        None
+    }
 
     /// Makes the present state the content of the volume, with the volume's size, and attaches it. All or nothing: until
     /// this has succeeded, the volume that it replaces or refreshes is as it was, even after a crash. The guest of that

@@ -14,6 +14,11 @@ use crate::shift::IdMap;
 /// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
+/// The size for files that exceed their own. It leaves free space: a guest cannot start, nor on Btrfs delete anything, without.
+pub fn raised_size(used: u64) -> u64 {
+    used.saturating_add((used / 10).max(16 << 20)).next_multiple_of(1 << 20)
+}
+
 /// Owner of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Owner {

@@ -107,6 +107,40 @@ fn reflinked_files_come_back_beyond_their_limit() {
     assert_eq!(size(node, "--project small config device get c root size"), 44 * MIB);
 }
 
+#[test]
+fn a_running_container_moves_by_increments_on_btrfs() {
+    require!(btrfs());
+    let bed = Testbed::cluster(&Options { storage: "btrfs".into(), ..Options::fake(2) }).unwrap();
+    let (node, other, large) = (&bed.nodes[0], &bed.nodes[1], large_file(&bed));
+    run(node, &format!("create c --empty --target {}", node.name));
+    run(node, &format!("storage volume create default v size=32MiB --target {}", node.name));
+    run(node, &format!("file push {large} c/large"));
+    run(node, &format!("storage volume file push {large} default v/large"));
+    run(node, "config device add c data disk pool=default source=v path=/data");
+    with_files(node, "large", "sync -f $0");
+    run(node, "snapshot create c s0");
+    run(node, "start c");
+    let check_plan = |to: &Node| {
+        let plan =
+            run(node, &format!(r#"query -X POST -d {{"migration":true}} /1.0/instances/c/plan?target={}"#, to.name));
+        let size = serde_json::from_str::<serde_json::Value>(&plan).unwrap()["size"].as_u64().unwrap();
+        assert!((40 * MIB..42 * MIB).contains(&size), "{plan}");
+    };
+    check_plan(other);
+    let snapshots = |node: &Node| with_files(node, "pool.json", "ls -d ${0%/*}/snapshots/*/*").lines().count();
+    let refused = stderr(node, &format!("move c --target {} --max-downtime 1ms", other.name), false);
+    assert!(refused.contains("write rate"), "{refused}");
+    wait::until_true("only s0 is left", Duration::from_secs(30), || Ok(snapshots(node) == 1)).unwrap();
+
+    // A comparison of trees would also store the clone in full, for which the volume is too small.
+    assert_eq!(with_files(node, "large", "cp --reflink=always $0 $0.clone; echo ok"), "ok\nok\n");
+    run(node, &format!("move c --target {} --max-downtime 60s", other.name));
+    assert_eq!(with_files(other, "checksums.bin", "echo $0"), "", "no round has compared trees");
+    assert_eq!(with_files(other, "large.clone", &format!("cmp $0 {large}; echo same")), "same\nsame\n");
+    assert_eq!(snapshots(other), 1);
+    check_plan(node);
+}
+
 /// The size of a stopped instance is only applied when it starts, so it can be lowered below the content.
 fn lowered(storage: &str) {
     let (bed, _keys) = start(Options { storage: storage.into(), ..Options::fake(1) });

@@ -80,6 +80,10 @@ impl Volumes for FakeVolumes {
         Ok(Some(VolumeUsage { used: 4096, size }))
     }
 
+    async fn usage_on(&self, _: basalt_model::NodeId, _: VolumeId) -> Option<u64> {
+        None
+    }
+
     fn limits_files(&self, pool: &PoolName) -> bool {
         !pool.as_str().starts_with("plain")
     }

@@ -3,3 +3,4 @@
 mod cuts;
 mod native;
 mod recall;
+mod round_trips;

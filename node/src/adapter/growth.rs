@@ -6,13 +6,11 @@
 
 use basalt_port::backups::Growth;
 use basalt_step::StepError;
+use basalt_storage::volume::raised_size;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
 
-const MIB: u64 = 1 << 20;
 /// Stands for no limit. Btrfs measures all that a volume holds only if it has one.
 const UNLIMITED: u64 = 1 << 50;
-/// Least free space in files whose size is raised: a guest cannot start, nor on Btrfs delete anything, without some.
-const HEADROOM: u64 = 16 * MIB;
 
 /// Returns the size that a volume has to keep to. An ISO image has its own.
 fn size(to: &NewVolume) -> Option<u64> {
@@ -59,10 +57,7 @@ async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<O
     }
     let needed = match store.volumes.open(to.id).await? {
         Some(Attached::Device { size, .. }) => size,
-        Some(Attached::Directory(_)) | None => {
-            let used = store.volumes.usage(to.id).await?.max(size);
-            used.saturating_add(HEADROOM.max(used / 10)).next_multiple_of(MIB)
-        }
+        Some(Attached::Directory(_)) | None => raised_size(store.volumes.usage(to.id).await?.max(size)),
     };
     let raised = needed.min(most);
     store.volumes.resize(to.id, Some(raised), to.accounting).await?;

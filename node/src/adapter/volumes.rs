@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::volume::Volume;
-use basalt_model::{Cluster, Fingerprint, PoolName, VolumeId};
+use basalt_model::{Cluster, Fingerprint, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
@@ -14,6 +14,7 @@ use basalt_step::StepError;
 use basalt_step::port_error::{error, refused};
 use basalt_storage::{Attached, Build, Built, NewVolume, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_transfer::volume::VolumeTransport;
 use bytes::Bytes;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
@@ -23,6 +24,7 @@ use tokio::io::AsyncWriteExt;
 pub struct NodeVolumes {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
+    pub transport: Arc<dyn VolumeTransport>,
     pub image_cache: Arc<ImageCache>,
     pub incoming_volumes: Arc<IncomingVolumes>,
 }
@@ -45,6 +47,14 @@ impl Volumes for NodeVolumes {
         };
         let used = store.volumes.usage(id).await.map_err(error)?;
         Ok(Some(VolumeUsage { used, size }))
+    }
+
+    async fn usage_on(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
+        if owner == self.cluster.standing().me {
+            Some(self.usage(id).await.ok()??.used)
+        } else {
+            self.transport.usage(owner, id).await
+        }
     }
 
     fn limits_files(&self, pool: &PoolName) -> bool {

@@ -92,7 +92,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let ports = Ports {
         guests: Arc::new(NodeGuests { cluster: cluster.clone(), drivers: engine.drivers.clone() }),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
-        volumes: volumes(&cluster, &pools, &image_cache, &incoming_volumes),
+        volumes: volumes(&cluster, &peers, &pools, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, (&volume_sender, &incoming_volumes)),
         backup_targets: Arc::new(NodeBackupTargets {
@@ -218,12 +218,14 @@ fn image_cache(config: &Config, peers: &Arc<PeerClient>) -> Arc<ImageCache> {
 
 fn volumes(
     cluster: &Arc<dyn Cluster>,
+    peers: &Arc<PeerClient>,
     pools: &Arc<Pools>,
     image_cache: &Arc<ImageCache>,
     incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeVolumes> {
     let (cluster, pools) = (cluster.clone(), pools.clone());
     Arc::new(NodeVolumes {
+        transport: Arc::new(crate::peer::volumes::PeerVolumes(peers.clone())),
         cluster,
         pools,
         image_cache: image_cache.clone(),

@@ -73,6 +73,11 @@ impl Changes {
             Kind::SetXattr | Kind::RemoveXattr => xattr(&tree.node(path)?, command),
             Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("restarts before its end")),
         }?;
+        // Entries are created in the top directory, which has a default ACL only if it is the guest's.
+        let is_new = matches!(command.kind, Kind::File | Kind::Directory | Kind::Device | Kind::Fifo | Kind::Socket);
+        if is_new && !self.is_volume {
+            tree.node(path)?.remove_acls()?;
+        }
         // The name may mean another file now.
         self.written = None;
         Ok(())

@@ -162,7 +162,10 @@ impl<'a> Receiver<'a> {
             self.apply(&inner, false, head, stream)?;
             let name = inner.file_name().unwrap_or_default();
             let place = Path::new(self.volume.file_name().unwrap_or_default()).join(&frame.path);
-            Tree::open(self.staging)?.rename(Path::new("inner").join(name), &place)?;
+            let staging = Tree::open(self.staging)?;
+            let holder = staging.node(place.parent().unwrap_or(&place))?;
+            staging.rename(Path::new("inner").join(name), &place)?;
+            holder.set_modified(holder.attributes().modified)?;
             read_only.extend(frame.read_only.then_some(place));
         }
         // The last: others had to be moved into them.
@@ -199,7 +202,10 @@ impl<'a> Receiver<'a> {
             for id in [nested.parent, nested.id] {
                 pool.unlock(id)?;
             }
-            renameat(pool.holder(nested)?, nested.name.as_os_str(), &inner, number.to_string())?;
+            let holder = File::from(pool.holder(nested)?);
+            let modified = holder.metadata()?.modified()?;
+            renameat(&holder, nested.name.as_os_str(), &inner, number.to_string())?;
+            holder.set_modified(modified)?;
             places.insert(path, self.inner(number));
         }
         Ok(places)

@@ -109,12 +109,15 @@ impl Pool {
             Err(error) if is_gone(&error) => return Ok(None),
             opened => opened?,
         };
+        let holder = File::from(holder);
+        let modified = holder.metadata()?.modified()?;
         match unlinkat(&holder, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(Errno::NOTDIR | Errno::NOTEMPTY) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
         call::snapshot(&source, &holder, &nested.name)?;
+        holder.set_modified(modified)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let copy = openat(&holder, nested.name.as_os_str(), flags, Mode::empty())?;
         Ok(Some((call::subvolume(copy)?.id, call::subvolume(source)?.read_only)))

@@ -157,6 +157,12 @@ impl Node {
         Ok(fs::removexattr(self.proc_path().as_str(), name.as_ref())?)
     }
 
+    /// Removes its ACLs, such as those that a new entry has inherited.
+    pub(crate) fn remove_acls(&self) -> io::Result<()> {
+        let mut acls = self.xattrs()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
+        acls.try_for_each(|name| self.remove_xattr(name))
+    }
+
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }

@@ -102,6 +102,10 @@ impl Build for DirBuild {
         self.change("keep state", move |inner, staged| inner.keep(staged, &to, (id, guid))).await
     }
 
+    fn last_snapshot(&self) -> Option<PathBuf> {
+        self.staged.present.clone()
+    }
+
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {
         let DirBuild { store, to, mut staged } = *self;
         store

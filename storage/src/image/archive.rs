@@ -151,7 +151,7 @@ impl<W: Write> Archive<W> {
             (seconds, nanos) => add("mtime", format!("{seconds}.{nanos:09}").into_bytes()),
         }
         for (name, value) in &entry.xattrs {
-            records.push(([b"SCHILY.xattr.", name.as_slice()].concat(), value.clone()));
+            records.push(([b"SCHILY.xattr.", escaped(name).as_slice()].concat(), value.clone()));
         }
         if !records.is_empty() {
             let body: Vec<u8> = records.iter().flat_map(|(key, value)| record(key, value)).collect();
@@ -187,6 +187,16 @@ fn header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header>
     }
     header.set_cksum();
     Ok(header)
+}
+
+/// The name of an extended attribute in a key, which would end at `=`. These are the escapes of GNU tar.
+fn escaped(name: &[u8]) -> Vec<u8> {
+    let parts = name.chunks(1).map(|byte| match byte {
+        b"=" => &b"%3D"[..],
+        b"%" => &b"%25"[..],
+        other => other,
+    });
+    parts.flatten().copied().collect()
 }
 
 /// `<length> <key>=<value>\n`, where the length counts itself.

@@ -147,12 +147,23 @@ pub struct Unpacker<'a> {
     devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     xattr_refused: bool,
+    /// Whether a new entry may inherit an ACL from its directory, which would grant what the original did not.
+    has_default_acls: bool,
 }
 
 impl<'a> Unpacker<'a> {
     /// `what` names the archive in errors, and `place` the pool.
     pub fn new(tree: &'a Tree, (what, place): (&'static str, &'a str), fidelity: Fidelity) -> Self {
-        Unpacker { tree, what, place, fidelity, directories: HashMap::new(), devices: 0, xattr_refused: false }
+        Unpacker {
+            tree,
+            what,
+            place,
+            fidelity,
+            directories: HashMap::new(),
+            devices: 0,
+            xattr_refused: false,
+            has_default_acls: false,
+        }
     }
 
     /// Creates one member as the rules have decided.
@@ -179,6 +190,10 @@ impl<'a> Unpacker<'a> {
                 self.make(path, |tree| tree.symlink(OsStr::from_bytes(&member.link), path))?;
                 let node = self.context(path, self.tree.node(path))?;
                 self.context(path, node.chown(member.uid, member.gid))?;
+                // The kernel allows only some kinds of attributes on a link.
+                self.attributes(path, member, &mut |name, value| {
+                    if name.as_bytes().starts_with(b"user.") { Ok(()) } else { node.set_xattr(name, value) }
+                })?;
                 self.context(path, node.set_modified(member.modified))
             }
             Action::HardLink { path, existing } => self.make(path, |tree| tree.hard_link(existing, path)),
@@ -261,6 +276,10 @@ impl<'a> Unpacker<'a> {
         set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
     ) -> Result<(), Error> {
         let is_wanted = self.fidelity.xattr;
+        if self.has_default_acls {
+            self.context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
+        }
+        self.has_default_acls |= member.xattrs.iter().any(|(name, _)| name == b"system.posix_acl_default");
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::OPNOTSUPP) => {

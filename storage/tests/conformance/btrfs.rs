@@ -15,7 +15,7 @@ use basalt_storage::{
 };
 
 use crate::conformance::shifting::shifted_volumes;
-use crate::conformance::{host, id, is_root, noise, pool};
+use crate::conformance::{host, id, noise, pool};
 
 async fn run(args: &[&str]) -> String {
     HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied())).await.unwrap().text()
@@ -23,13 +23,7 @@ async fn run(args: &[&str]) -> String {
 
 /// Whether this host cannot mount a btrfs, which is reported.
 fn is_skipped() -> bool {
-    let missing = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
-    let why = match missing {
-        Some(device) => Some(format!("there is no {device}")),
-        None if is_root() => basalt_facility::missing_btrfs(),
-        None => Some("only root can mount a btrfs".to_owned()),
-    };
-    why.inspect(|why| basalt_facility::skip(module_path!(), why)).is_some()
+    basalt_facility::missing_btrfs_pools().inspect(|why| basalt_facility::skip(module_path!(), why)).is_some()
 }
 
 /// Unmounts the pool of a failed test.

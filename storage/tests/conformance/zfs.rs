@@ -21,39 +21,7 @@ use crate::conformance::accounting::{snapshots_count, space_is_reserved};
 use crate::conformance::outside::changes_by_others;
 use crate::conformance::shifting::{shifted_volumes, there_and_back};
 use crate::conformance::zvols::disks;
-use crate::conformance::{host, id, is_root, noise, pool};
-
-/// Set in the process that has a zfs-fuse to itself.
-const ISOLATED: &str = "BASALT_ISOLATED_ZFS";
-
-fn missing() -> Option<&'static str> {
-    let has_zfs = || std::env::split_paths(&std::env::var_os("PATH").unwrap()).any(|dir| dir.join("zpool").exists());
-    if !is_root() {
-        Some("not root")
-    } else if !["/dev/zfs", "/dev/fuse"].iter().any(|device| Path::new(device).exists()) {
-        Some("there is no /dev/fuse, which zfs-fuse needs")
-    } else {
-        (!has_zfs()).then_some("zpool is not installed")
-    }
-}
-
-/// Runs the current test in new namespaces, where the driver starts its own zfs-fuse, which ends with the test. In the host's
-/// mount namespace, each namespace that another test creates would copy the mounts of this one, and keep its datasets busy.
-#[expect(clippy::disallowed_methods, reason = "it runs this test program, not a command of the product")]
-fn run_isolated() {
-    // The shell stays as the init process.
-    const SCRIPT: &str =
-        r#"mount -t tmpfs none /run; mkdir -p /run/lock /var/lib/zfs; mount -t tmpfs none /var/lib/zfs; "$@"; exit"#;
-    let output = std::process::Command::new("unshare")
-        .args(["--mount", "--propagation=slave", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", SCRIPT, "sh"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", std::thread::current().name().unwrap(), "--nocapture"])
-        .env(ISOLATED, "1")
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
-}
+use crate::conformance::{host, id, noise, pool};
 
 /// Destroys the zpool of a failed test.
 pub(crate) struct Zpool(pub(crate) String);
@@ -88,9 +56,9 @@ async fn pools_survive() {
 }
 
 async fn with_pool(test: impl AsyncFnOnce(&StorageHost, &PoolName, &Config, &Path) -> Result<(), Error>) {
-    basalt_facility::require!(missing());
-    if !Path::new("/dev/zfs").exists() && std::env::var_os(ISOLATED).is_none() {
-        return run_isolated();
+    basalt_facility::require!(basalt_facility::zfs::missing());
+    if basalt_facility::zfs::ran_isolated() {
+        return;
     }
     let dir = tempfile::tempdir().unwrap();
     let (host, name) = (host(dir.path()), pool("tank"));

@@ -11,6 +11,7 @@
 
 mod container;
 mod failover;
+pub mod files;
 mod ticker;
 mod vm;
 

@@ -15,7 +15,7 @@ use super::{
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 19] = [
+const PARTS: [Part; 20] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -26,6 +26,7 @@ const PARTS: [Part; 19] = [
     ("earlier", earlier::measure),
     ("plug", plug::measure),
     ("live", live::measure),
+    ("files", live::files::measure),
     ("machines", vms::measure),
     ("micro", micro::measure),
     ("streams", streams::measure),

@@ -8,7 +8,10 @@
 //!
 //! Each test detects its own requirements, except those that tests of several crates share.
 
+pub mod zfs;
+
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Devices of the kernel or the hardware, which no package provides.
@@ -68,6 +71,18 @@ macro_rules! require {
             return;
         }
     };
+}
+
+/// Why a test cannot set owners or mount file systems; `None` if it can.
+pub fn missing_root() -> Option<String> {
+    let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
+    (!is_root).then(|| "not root".to_owned())
+}
+
+/// Why this host cannot have Btrfs pools in files; `None` if it can.
+pub fn missing_btrfs_pools() -> Option<String> {
+    let missing = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
+    missing.map(|device| format!("there is no {device}")).or_else(missing_root).or_else(missing_btrfs)
 }
 
 /// Why the programs of Btrfs cannot be used; `None` if they can.

@@ -41,7 +41,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("storage/pools", "basalt-pools", "driver model port runtime step storage"),
     ("node/remote", "basalt-remote", "client model pools port runtime step storage types"),
     ("storage/backup", "basalt-backup", "model pools port remote runtime storage types"),
-    ("migration/transfer", "basalt-transfer", "driver model pools runtime step storage raft"),
+    ("migration/transfer", "basalt-transfer", "backup driver model pools runtime step storage raft"),
     ("migration", "basalt-migration", "driver model pools port runtime step storage transfer"),
     ("migration/lxd", "basalt-lxd-migration", "backup model port remote runtime step storage transfer types"),
     ("api/service", "basalt-service", "model port scheduler types"),

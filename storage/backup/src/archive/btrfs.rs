@@ -2,8 +2,8 @@
 //!
 //! A stream is a list of commands on files, complete or against the state before it. The program `btrfs receive` would
 //! need a pool of the same kind, and the rights of the host for what a stranger has written. Here each command goes through
-//! [`basalt_storage::confined`], in the directory of a state that nobody else knows. In a pool on Btrfs, [`apply`] has the state before
-//! beside the one that it changes. Here there is only one, so what has changed in it is noted: no command may need that.
+//! [`basalt_storage::confined`], in the directory of a state that nobody else knows. A command may need data of the
+//! state before. ZFS pools do not offer that state, so what has changed since is noted: there, no command may need that.
 //!
 //! ```text
 //!  stream of an instance:  rootfs/ metadata.yaml templates/      as here; anything else is put aside, and removed at the end
@@ -37,6 +37,8 @@ const ASIDE: &str = "stream.";
 /// Follows one stream.
 pub(super) struct Player<'a> {
     tree: &'a Tree,
+    /// The state before, if it can still be read.
+    before: Option<Tree>,
     ids: &'a Ids,
     /// The directory of a user's files: there are no others.
     within: Option<&'static str>,
@@ -53,14 +55,18 @@ pub(super) struct Player<'a> {
 
 impl<'a> Player<'a> {
     /// For the state in `tree`, which is attached as that.
-    pub(super) fn new(tree: &'a Tree, (subject, ids): (Subject, &'a Ids), attached: &Attached) -> Self {
+    pub(super) fn new(
+        (tree, before): (&'a Tree, Option<Tree>),
+        (subject, ids): (Subject, &'a Ids),
+        attached: &Attached,
+    ) -> Self {
         let (within, root) = match attached {
             Attached::Directory(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
             Attached::Device { .. } => (None, DISK),
         };
         let (renamed, written) = (HashSet::new(), HashSet::new());
         let known = [root, METADATA, TEMPLATES];
-        Player { tree, ids, within, known, open: None, is_increment: false, renamed, written }
+        Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written }
     }
 
     /// Follows all commands. The state is that after the stream `before`, if there was one. Returns the name of the new one.
@@ -222,13 +228,14 @@ impl<'a> Player<'a> {
     /// Copies a part of another file, of this state or of the one before.
     fn clone_range(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
         let source = self.entry(command.value(A::ClonePath)?)?;
-        let from = self.tree.open_file(&source)?;
-        if command.uuid(A::CloneUuid)? != me {
+        let is_earlier = command.uuid(A::CloneUuid)? != me;
+        if is_earlier && self.before.is_none() {
             let is_renamed = source.ancestors().any(|above| self.renamed.contains(above));
             if is_renamed || self.written.contains(&self.tree.stat(&source)?.identity) {
-                return Err(bad("needs a file that has changed since: export it again without --optimized-storage"));
+                return Err(bad("needs a file that has changed since: import it into a Btrfs or directory pool"));
             }
         }
+        let from = self.before.as_ref().filter(|_| is_earlier).unwrap_or(self.tree).open_file(&source)?;
         apply::share(&from, self.file(command.value(A::Path)?)?, *command)
     }
 }

@@ -103,10 +103,11 @@ async fn states(
             return Err(Error::invalid("size", format!("must be at least {found} bytes, the size of the disk")));
         }
         let length = if let Form::Disk(length) = form { Some(length) } else { None };
+        let before = build.last_snapshot();
         // Each stream holds only the changes since the one before.
         let attached = build.state(form == Form::Stream && !is_first, length).await?;
         is_first = false;
-        reader = step(&job, move |job| job.fill((state, form), &attached, next)).await?;
+        reader = step(&job, move |job| job.fill((state, form), (&attached, before.as_deref()), next)).await?;
         match state {
             State::Snapshot(number) => {
                 let Snapshot { name, id, .. } = &contents.snapshots[number];
@@ -155,7 +156,12 @@ impl Job {
     }
 
     /// Fills a new state with what comes next.
-    fn fill(&self, (state, form): (State, Form), attached: &Attached, mut reader: Reader) -> Result<Reader, Error> {
+    fn fill(
+        &self,
+        (state, form): (State, Form),
+        (attached, before): (&Attached, Option<&Path>),
+        mut reader: Reader,
+    ) -> Result<Reader, Error> {
         let tree = Tree::open(attached.volume()).map_err(|error| Error::io(&self.place, "open volume", error))?;
         match (form, attached) {
             (Form::Files, Attached::Directory(_)) => self.files(state, &tree, &mut reader)?,
@@ -165,7 +171,7 @@ impl Job {
                     self.small(&tree, &path, &content)?;
                 }
             }
-            (Form::Stream, _) => self.stream(state, (&tree, attached), &mut reader)?,
+            (Form::Stream, _) => self.stream(state, (&tree, attached), before, &mut reader)?,
             (Form::Files, Attached::Device { .. }) | (Form::Disk(_), Attached::Directory(_)) => {
                 return Err(Error::invalid(WHAT, "has a content type that does not match its index"));
             }
@@ -237,7 +243,13 @@ impl Job {
         make().map_err(|error| at_fault(Error::io(&self.place, format!("unpack {}", path.display()), error)))
     }
 
-    fn stream(&self, state: State, (tree, attached): (&Tree, &Attached), reader: &mut Reader) -> Result<(), Error> {
+    fn stream(
+        &self,
+        state: State,
+        (tree, attached): (&Tree, &Attached),
+        before: Option<&Path>,
+        reader: &mut Reader,
+    ) -> Result<(), Error> {
         let backend = &self.contents.backend;
         if backend != BTRFS {
             let why = format!("was made with --optimized-storage on {backend}: export it again without that option");
@@ -252,7 +264,8 @@ impl Job {
         }
         let Some(member) = reader.member()? else { return Err(Error::invalid(WHAT, "ends too early")) };
         let mut data = reader.tar.stream(&member).map_err(|error| broken(WHAT, &error))?;
-        let mut player = Player::new(tree, (self.layout.subject, self.ids(state)), attached);
+        let before = before.map(Tree::open).transpose().map_err(|error| self.unplayed(error))?;
+        let mut player = Player::new((tree, before), (self.layout.subject, self.ids(state)), attached);
         let played = player.play(&mut data, reader.played).and_then(|played| {
             player.finish(state == State::Main)?;
             Ok(played)

@@ -64,7 +64,22 @@ impl Records {
 
     pub(super) fn xattrs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let named = self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix(XATTR.as_bytes())?, value)));
-        named.map(|(name, value)| (name.to_vec(), value.clone())).collect()
+        named.map(|(name, value)| (unescaped(name), value.clone())).collect()
+    }
+}
+
+/// The name of an extended attribute, without the escapes of GNU tar.
+fn unescaped(mut key: &[u8]) -> Vec<u8> {
+    let mut name = Vec::new();
+    loop {
+        let (byte, rest) = match key {
+            [b'%', b'3', b'D', rest @ ..] => (b'=', rest),
+            [b'%', b'2', b'5', rest @ ..] => (b'%', rest),
+            [byte, rest @ ..] => (*byte, rest),
+            [] => return name,
+        };
+        name.push(byte);
+        key = rest;
     }
 }
 

@@ -2,6 +2,7 @@
 //! would choose.
 
 use basalt_model::instance::Instance;
+use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, InstanceId};
 use basalt_scheduler::{Choice, choice, migration_id};
 use basalt_types::instance::Rename;
@@ -25,7 +26,22 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let live = call.ports.telemetry.live().await;
     let downtime = live.get(&instance.id).map(|live| live.downtime).unwrap_or_default();
     let proposal = Proposal::of(&call, &instance, &body, downtime)?;
-    outcome::shown(tried(&call, &instance, proposal, &live)?)
+    let volumes = call.view.volumes_to_move(&instance, (&proposal.plan.project, &proposal.plan.spec));
+    let plan = tried(&call, &instance, proposal, &live)?;
+    // Attached volumes keep their pools, so they are only sent to another member.
+    let leaves = !plan.to.is_empty() && plan.to != plan.from;
+    let size = size(&call, &instance, if leaves { &volumes } else { &[] }).await;
+    outcome::shown(wire::Plan { size: size.or(plan.size), ..plan })
+}
+
+/// Measures the root volume of an instance, and these volumes. Samples may be minutes old, and a stopped instance has none.
+async fn size(call: &Call, instance: &Instance, volumes: &[&Volume]) -> Option<u64> {
+    let (owner, _) = instance.placement.owner()?;
+    let mut bytes = call.ports.volumes.usage_on(owner, instance.id.into()).await?;
+    for volume in volumes {
+        bytes = bytes.saturating_add(call.ports.volumes.usage_on(owner, volume.id).await?);
+    }
+    Some(bytes)
 }
 
 /// Returns what the move would do.

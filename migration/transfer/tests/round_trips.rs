@@ -1,0 +1,223 @@
+//! Whatever a backup, an export, a standby copy or a move has accepted comes back as it was, in the same pool and in a new one.
+//!
+//! A case takes seconds, so there is one for every 32 of `PROPTEST_CASES`. `PROPTEST_RNG_SEED` is the seed of the first.
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod tree;
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use basalt_backup::archive::{self, BackupFile, Export, Part, Streams, Subject};
+use basalt_backup::repository::{Key, Repository, Source};
+use basalt_backup::store::dir::Directory;
+use basalt_model::image::Compression;
+use basalt_model::pool::PoolKind;
+use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, Timestamp, VolumeId};
+use basalt_runtime::{HostRunner, Shutdown, Supervisor, chain};
+use basalt_storage::delta::State;
+use basalt_storage::shift::Ids;
+use basalt_storage::{
+    Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, open_pool, remove_pool,
+};
+use basalt_transfer::{
+    FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target, VolumeExport, fetch,
+};
+use futures_util::FutureExt;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use uuid::Uuid;
+
+const STATES: usize = 3;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_dir() {
+    basalt_facility::require!(basalt_facility::missing_root());
+    run(PoolKind::Dir).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_btrfs() {
+    basalt_facility::require!(basalt_facility::missing_btrfs_pools());
+    run(PoolKind::Btrfs).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make deep"]
+async fn on_zfs() {
+    basalt_facility::require!(basalt_facility::zfs::missing());
+    if !basalt_facility::zfs::ran_isolated() {
+        run(PoolKind::Zfs).await;
+    }
+}
+
+async fn run(kind: PoolKind) {
+    let dir = tempfile::tempdir().unwrap();
+    let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
+    let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member };
+    let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
+    let names = ["near", "far"].map(|name| PoolName::new(name).unwrap());
+    let open = async |name| open_pool(&host, name, kind, &config).await.unwrap();
+    let (near, far) = (open(&names[0]).await, open(&names[1]).await);
+    let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let (first, mut faults) = (setting("PROPTEST_RNG_SEED").unwrap_or(1), Vec::new());
+    for seed in (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize) {
+        let (source, directory) = (VolumeId(Uuid::new_v4()), &dir.path().join(seed.to_string()));
+        let mut case =
+            Case { kind, near: &near, far: &far, directory, source, states: Vec::new(), faults: Mutex::default() };
+        // The pools are removed in any case.
+        if AssertUnwindSafe(Box::pin(case.run(seed))).catch_unwind().await.is_err() {
+            faults.push(format!("seed {seed}: panicked"));
+        }
+        faults.extend(case.faults.into_inner().unwrap().iter().map(|fault| format!("seed {seed}: {fault}")));
+        for store in [&near, &far] {
+            for volume in store.volumes.list().await.unwrap() {
+                store.volumes.destroy(volume.id).await.unwrap();
+            }
+        }
+    }
+    drop((near, far));
+    for name in &names {
+        faults.extend(remove_pool(&host, name, kind, &config).await.err().map(|error| chain(&error)));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+/// Exports every volume of a pool.
+#[derive(Debug)]
+struct Exporter(Store, Freeze, Arc<tokio::sync::Mutex<()>>);
+
+#[async_trait]
+impl Library for Exporter {
+    async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
+        let held = Box::new(self.2.clone().lock_owned().await);
+        Ok(VolumeExport { store: self.0.clone(), freeze: self.1, rate: None, compress: false, held })
+    }
+}
+
+struct Case<'a> {
+    kind: PoolKind,
+    near: &'a Store,
+    far: &'a Store,
+    directory: &'a Path,
+    source: VolumeId,
+    /// The snapshots so far, and what the volume held when each was taken.
+    states: Vec<(SnapshotId, tree::Contents)>,
+    faults: Mutex<Vec<String>>,
+}
+
+impl Case<'_> {
+    fn volume(&self) -> NewVolume {
+        let size = self.near.volumes.limits_files().then_some(64 << 20);
+        NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), Content::Files, size)
+    }
+
+    async fn run(&mut self, seed: u64) {
+        let (mut random, source) = (StdRng::seed_from_u64(seed), NewVolume { id: self.source, ..self.volume() });
+        let root = self.near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap().path;
+        let (standby, compared) = (NewVolume { follows: true, ..self.volume() }, self.volume());
+        // A stream that fails must not go unnoticed because trees are compared instead.
+        let best = if self.kind == PoolKind::Btrfs { StreamFormat::Native } else { StreamFormat::Any };
+        for number in 0..STATES {
+            // An export with subvolumes is never optimized.
+            tree::edit(&root, &mut random, self.kind == PoolKind::Btrfs && seed.is_multiple_of(2)).await;
+            let snapshot = SnapshotId(Uuid::new_v4());
+            self.near.snapshots.take(source.id, snapshot).await.unwrap();
+            self.states.push((snapshot, tree::contents(&root)));
+            self.check("snapshot", (self.near, source.id, Point::Snapshot(snapshot)), number).await;
+            self.transfer("standby copy", (self.far, &standby), best).await;
+            self.transfer("refresh", (self.near, &compared), StreamFormat::Changes).await;
+            self.transfer("move", (self.far, &NewVolume { idle: true, ..source }), best).await;
+        }
+        assert_eq!(self.far.snapshots.list(source.id).await.unwrap(), [], "the rounds of a move leave nothing");
+        self.back_up().await;
+        self.export().await;
+    }
+
+    async fn check(&self, what: &str, (store, volume, point): (&Store, VolumeId, Point), state: usize) {
+        let view = store.snapshots.view(volume, point).await.unwrap();
+        // ZFS reports the space of a file seconds later, and zfs-fuse cannot punch holes.
+        let slack = if self.kind == PoolKind::Zfs { u64::MAX } else { 16 << 10 };
+        let found = tree::difference(&self.states[state].1, &tree::contents(&view.root()), slack);
+        self.faults.lock().unwrap().extend(found.map(|found| format!("{what}, state {state}: {found}")));
+    }
+
+    /// Brings a copy up to date.
+    async fn transfer(&self, what: &str, (store, to): (&Store, &NewVolume), way: StreamFormat) {
+        let (is_move, number) = (to.id == self.source, self.states.len() - 1);
+        let target_epoch = (is_move && number + 1 == STATES).then_some(to.epoch);
+        let freeze = match self.kind {
+            PoolKind::Dir => Freeze::Never,
+            _ if is_move && target_epoch.is_none() && store.native.is_some() => {
+                Freeze::Keep(SnapshotId(Uuid::new_v4()))
+            }
+            _ => Freeze::Always,
+        };
+        let (scratch, exporter) =
+            (Scratch::new(self.directory), Arc::new(Exporter(self.near.clone(), freeze, Arc::default())));
+        let link = Here(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
+        let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
+        let selection = Selection { point: Point::Now, snapshots };
+        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch, selection, rate: None };
+        let target = Target { store, place: what, to, refresh: number > 0, scratch: &scratch, way };
+        let fetched = fetch(&link, target, &options, &Progress::new()).await;
+        // The sender removes its snapshot afterwards.
+        drop(exporter.2.lock().await);
+        fetched.expect(what);
+        self.check(what, (store, to.id, Point::Now), number).await;
+    }
+
+    async fn back_up(&self) {
+        let (path, progress) = (self.directory.join("repository"), Progress::new());
+        std::fs::create_dir_all(&path).unwrap();
+        let key = Key::parse(&"a".repeat(64)).unwrap();
+        let repository = Repository::begin(Arc::new(Directory::new(path)), key).await.unwrap();
+        for (number, (snapshot, _)) in self.states.iter().enumerate() {
+            let view = self.near.snapshots.view(self.source, Point::Snapshot(*snapshot)).await.unwrap();
+            let (series, guid, state) = (self.source, (*snapshot).into(), State { view: view.into(), live: false });
+            let at = Timestamp(1_704_067_200_000_000).plus_secs(number as u64);
+            let source = Source { series, guid, at, state, subject: serde_json::Value::Null };
+            let saved = repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
+            assert_eq!(saved.base.is_some(), number > 0, "later backups are incremental");
+            for store in [self.near, self.far] {
+                let to = self.volume();
+                repository.restore((series, guid), (store, &to), true, &progress).await.unwrap();
+                self.check("backup", (store, to.id, Point::Now), number).await;
+            }
+        }
+    }
+
+    async fn export(&self) {
+        let name = |number: usize| if number + 1 == STATES { String::new() } else { number.to_string() };
+        let part =
+            |number: usize| Part { point: Point::Snapshot(self.states[number].0), name: name(number), config: None };
+        let snapshot =
+            |number: usize| archive::Snapshot { name: name(number), id: self.states[number].0, ids: Ids::default() };
+        let (parts, progress): (Vec<Part>, _) = ((0..STATES).map(part).collect(), Progress::new());
+        let (subject, snapshots) = (Subject::Container, (0..STATES - 1).map(snapshot).collect());
+        let contents =
+            archive::Contents { subject, snapshots, ids: Ids::default(), backend: "btrfs".into(), largest_disk: None };
+        let optimized = Streams::measure(self.near, self.source, &parts).await.unwrap();
+        for streams in std::iter::once(None).chain(optimized.map(Some)) {
+            let what = if streams.is_some() { "optimized export" } else { "export" };
+            let (volume, index, parts, compression) =
+                (self.source, b"name: c\n".to_vec(), parts.clone(), Compression::None);
+            let export = Export { volume, subject, index, parts, streams, created_at: Timestamp(0), compression };
+            let (chunks, mut written) = tokio::sync::mpsc::channel(1 << 20);
+            export.write(self.near, chunks, &progress).await.unwrap();
+            let file = std::iter::from_fn(|| written.try_recv().ok()).collect::<Vec<_>>().concat();
+            for store in [self.near, self.far] {
+                let (file, to) = (BackupFile::open(Box::new(Cursor::new(file.clone()))).await.unwrap(), self.volume());
+                file.restore((store, what), &to, &contents, &progress).await.expect(what);
+                let points = contents.snapshots.iter().map(|snapshot| Point::Snapshot(snapshot.id));
+                for (number, point) in points.chain([Point::Now]).enumerate() {
+                    self.check(what, (store, to.id, point), number).await;
+                }
+            }
+        }
+    }
+}
