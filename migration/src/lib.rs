@@ -20,6 +20,7 @@ pub mod downtime;
 pub mod failover;
 pub mod lease;
 pub mod metrics;
+pub mod pause;
 mod pause_lock;
 mod precopy;
 pub mod source;

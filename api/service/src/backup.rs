@@ -23,14 +23,14 @@ use basalt_model::{
 use basalt_port::backups::{Export, Pieces};
 use basalt_port::clock;
 use basalt_types::backup as wire;
-use basalt_types::backup_file::Index;
+use basalt_types::backup_file::{AttachedVolume, Index};
 use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
-use crate::{instance_resource, render, volume_resource, wait};
+use crate::{instance_resource, render, saved_disks, volume_resource, wait};
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
@@ -152,11 +152,22 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     }
     refuse(wait::backup::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;
+    let mut left_out = Vec::new();
+    if let Owner::Instance(instance) = &owner {
+        if body.with_volumes {
+            saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
+        }
+        left_out = reported(saved_disks::left_out(&call.view, instance, body.with_volumes));
+    }
     let options = Options {
+        with_volumes: body.with_volumes,
         alone: body.instance_only || body.container_only || body.volume_only,
         optimized: body.optimized_storage && has_streams(&owner, pool),
         // Clients that give no name download the file at once.
-        in_place: body.name.is_empty() && !pool.copies_at_once() && owner.stands_still(&call.view),
+        in_place: body.name.is_empty()
+            && !body.with_volumes
+            && !pool.copies_at_once()
+            && owner.stands_still(&call.view),
         compression: compression(&call, &owner, &body.compression_algorithm)?,
     };
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
@@ -178,11 +189,27 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         handle.progress(PROGRESS, "Taking a snapshot");
         wait::backup::made(&call.tasks, owner.id(), id).await?;
         owner.happened(&call, "created", &name);
+        if options.with_volumes {
+            let volumes = attached(&call.latest(), owner.id(), id);
+            let volumes = volumes.ok_or_else(|| Error::Refused("one of its volumes was deleted meanwhile".into()))?;
+            handle.metadata("volumes", serde_json::json!(volumes));
+        }
         Ok(Map::new())
     });
     let warning = (body.optimized_storage && !options.optimized)
         .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
-    outcome::warned(operation, warning)
+    outcome::warned(operation, warning.into_iter().chain(left_out))
+}
+
+/// Describes the storage volumes in the backup of an instance, with the name of each one's backup as its id. `None` if one
+/// is gone.
+fn attached(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
+    let described = view.group_volumes(root, id).iter().map(|part| {
+        let (volume, backup) = (view.volumes.get(&part.volume)?, view.backups.get(&part.key())?);
+        let (pool, name) = (volume.pool.to_string(), volume.name.to_string());
+        Some(AttachedVolume { id: backup.name.to_string(), pool, name, devices: part.devices.clone() })
+    });
+    described.collect()
 }
 
 /// Whether the pool has streams that LXD and Incus can read. Volumes of users are directories in theirs.

@@ -51,6 +51,7 @@ pub mod profile;
 pub mod project;
 pub mod pull;
 pub mod render;
+mod saved_disks;
 mod secret;
 pub mod server;
 mod service;

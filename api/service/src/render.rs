@@ -128,12 +128,27 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
     wire::Full {
         instance: self::instance(view, instance, live.is_some()),
         backups: backups(view, instance.id),
+        not_backed_up: not_backed_up(view, instance),
         state: State {
             standby_age,
             standby_warnings: view.standby_warnings(instance),
             ..state(status(view, instance, live.is_some()), live)
         },
         snapshots: snapshots(view, instance),
+    }
+}
+
+/// Names the disks that scheduled backups omit, if the instance has such backups.
+fn not_backed_up(view: &StateView, instance: &Instance) -> Vec<String> {
+    let key = keys::instance::BACKUPS_TARGET.name();
+    let has_target = view.config_value(&instance.project, &instance.spec, key).is_some();
+    let has_series = |target: &basalt_model::BackupTargetName| {
+        view.series.contains_key(&(VolumeId::from(instance.id), target.clone()))
+    };
+    if instance.made() && (has_target || view.backup_targets.keys().any(has_series)) {
+        crate::saved_disks::left_out(view, instance, true)
+    } else {
+        Vec::new()
     }
 }
 

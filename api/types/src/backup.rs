@@ -48,6 +48,10 @@ pub struct Post {
     /// `none`, `gzip`, `bzip2`, `xz` or `zstd`. Empty for that of the project, or of the cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compression_algorithm: String,
+    /// Also backs up each storage volume of the instance, at the same moment. `volumes` in the metadata of the operation
+    /// lists these backups, which are deleted with that of the instance.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_volumes: bool,
 }
 
 /// `POST` of a backup: renames it.

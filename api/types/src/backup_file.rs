@@ -30,6 +30,23 @@ pub struct Index {
     #[serde(rename = "type")]
     pub kind: String,
     pub config: Config,
+    /// Only in a backup target: the storage volumes that were saved with the instance.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<AttachedVolume>,
+}
+
+/// A storage volume that was backed up together with an instance.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct AttachedVolume {
+    /// Identifies the backup of the volume.
+    pub id: String,
+    pub pool: String,
+    pub name: String,
+    /// The devices of the instance that refer to the volume. Lists of backups omit them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
 }
 
 impl Index {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup_file::AttachedVolume;
 use super::{Map, zero_time};
 
 /// A place for scheduled backups.
@@ -95,6 +96,12 @@ pub struct StoredBackup {
     pub size: u64,
     /// Whether it builds on another backup.
     pub incremental: bool,
+    /// The storage volumes in the backup of an instance. `size` includes them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<AttachedVolume>,
+    /// When a backup of this series last passed a trial restore in this cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub verified_at: String,
 }
 
 /// `POST …/backups`: makes one now.
@@ -116,6 +123,9 @@ pub struct RunPost {
 pub struct RestorePost {
     /// Empty for the old name.
     pub name: String,
+    /// Restores an instance without the storage volumes in its backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub instance_only: bool,
     /// Empty for the pool of the same name as the old one, or else that of the default profile.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pool: String,

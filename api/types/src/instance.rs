@@ -42,6 +42,9 @@ pub struct Full {
     #[serde(flatten)]
     pub instance: Instance,
     pub backups: Vec<Backup>,
+    /// Disks that its scheduled backups omit, each with the reason.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_backed_up: Vec<String>,
     pub state: State,
     pub snapshots: Vec<Snapshot>,
 }
@@ -74,6 +77,9 @@ pub struct SnapshotPost {
     /// Empty to let the server choose one.
     pub name: String,
     pub stateful: bool,
+    /// Also takes a snapshot of this name of each attached storage volume, at the same moment.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_volumes: bool,
     /// Absent to follow `snapshots.expiry`, the zero time for never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,

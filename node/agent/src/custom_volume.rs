@@ -79,7 +79,13 @@ impl Sizes {
 fn snapshots(state: &ClusterState, id: VolumeId) -> Vec<SnapshotRequest> {
     let snapshots = state.snapshots_of_volume(id).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(id).map(|backup| (backup.id, &backup.stage));
-    snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage)).collect()
+    let requests = snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage));
+    // The task of the instance takes all snapshots of a group.
+    let is_own = |request: &SnapshotRequest| match request {
+        SnapshotRequest::Take(snapshot) => state.group_root((id, *snapshot)).is_none(),
+        SnapshotRequest::Remove(_) => true,
+    };
+    requests.filter(is_own).collect()
 }
 
 /// Whether a member should have a volume in this pool.

@@ -29,7 +29,6 @@ pub mod instance;
 pub mod metrics;
 mod migration;
 pub mod network;
-mod pause;
 mod tasks;
 mod volatile;
 
@@ -146,7 +145,7 @@ impl Agent {
         }
         self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
         let Some(mut view) = self.catch_up().await else { return };
-        pause::resume_all(&self.ctx).await;
+        basalt_migration::pause::resume_all(&self.migration).await;
         vm::resume_all(&self.migration, &view).await;
         // Guests need open pools and existing networks to start.
         tokio::select! {

@@ -242,7 +242,7 @@ mod tests {
         let mut after = |current: Option<u128>, failed: Option<&str>, minute: u64| {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
             let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE), failed: failed.map(Into::into) });
-            let series = Series { id: volume, current: current.map(id), last, newest: Timestamp::NEVER };
+            let series = Series { current: current.map(id), last, ..Series::new(volume) };
             state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
         };
@@ -258,7 +258,7 @@ mod tests {
         assert!(is_due_since(&state, 1, DAY + 500) && !is_due_since(&state, DAY + 1, DAY + 500));
         for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
             let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE), failed: None };
-            let series = Series { id: volume, current: None, last: Some(run), newest: Timestamp::NEVER };
+            let series = Series { last: Some(run), ..Series::new(volume) };
             state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
         }

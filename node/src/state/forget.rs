@@ -25,6 +25,7 @@ pub(super) fn outdated(state: &mut ClusterState) {
         volume_snapshots: Table::default(),
         backups: Table::default(),
         series: Table::default(),
+        snapshot_groups: Table::default(),
         // Those whose cause remains are raised again.
         warnings: Table::default(),
         // They are good for one use, which may have come since.

@@ -360,3 +360,48 @@ async fn a_vm_that_was_left_paused_resumes() {
     soon(|| is(&node, State::Running)).await;
     assert_eq!(node.settled(guest).await, (Phase::Running, None));
 }
+
+/// Requests a snapshot of an instance with its one volume. Returns the snapshot of each.
+fn request_group(node: &Node, instance: InstanceId) -> [(VolumeId, SnapshotId); 2] {
+    let (id, at, expires_at) = (SnapshotId(Uuid::now_v7()), Timestamp(1), Timestamp::NEVER);
+    let name = SnapshotName::new(id.to_string()).unwrap();
+    node.ask(basalt_model::command::SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at });
+    [(instance.into(), id), node.cluster.view().group_volumes(instance, id)[0].key()]
+}
+
+#[tokio::test]
+async fn a_vm_pauses_once_for_a_snapshot_group() {
+    let node = Node::begin().await;
+    let (guest, _) = vm_with_disk(&node).await;
+    let [root, disk] = request_group(&node, guest);
+    assert_eq!(node.stage(guest, root.1).await, Some(snapshot::Stage::Ready));
+    assert!(node.cluster.view().volume_snapshots.get(&disk).unwrap().is_ready());
+    assert_eq!([Op::Pause, Op::Resume].map(|op| node.vms.calls(guest, op).unwrap()), [1, 1]);
+}
+
+#[tokio::test]
+async fn an_interrupted_snapshot_group_never_mixes_two_moments() {
+    let mut node = Node::begin().await;
+    let data = node.made(testing::volume("default", "data"), Vec::new()).await;
+    let guest = node.create("c1");
+    node.settled(guest).await;
+    node.change(guest, &[("data", DATA)]).await;
+    let files = [node.root(guest), node.files("default", data)].map(|directory| directory.join("record"));
+    let write = |text: &str| files.iter().for_each(|file| std::fs::write(file, text).unwrap());
+    for (taken, expected) in [(0..1, "after"), (1..2, "after"), (0..2, "before")] {
+        node.kill_agent().await;
+        write("before");
+        let group = request_group(&node, guest);
+        for (volume, snapshot) in &group[taken.clone()] {
+            node.store().await.snapshots.take(*volume, *snapshot).await.unwrap();
+        }
+        write("after");
+        node.start_agent();
+        assert_eq!(node.stage(guest, group[0].1).await, Some(snapshot::Stage::Ready));
+        write("later");
+        assert_eq!(node.job(data, Work::Restore(group[1].1)).await, None);
+        node.restore(guest, group[0].1);
+        node.settled(guest).await;
+        assert_eq!(files.each_ref().map(|file| std::fs::read_to_string(file).unwrap()), [expected; 2], "{taken:?}");
+    }
+}

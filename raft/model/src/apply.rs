@@ -33,6 +33,7 @@ mod removal;
 mod restore;
 mod run;
 mod snapshot;
+mod snapshot_group;
 mod spec;
 mod standby;
 mod volume;
@@ -58,6 +59,12 @@ impl ClusterState {
     /// # Errors
     /// Returns the refusal; the state is unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
+        self.apply_change(command)?;
+        snapshot_group::follow(self);
+        Ok(())
+    }
+
+    fn apply_change(&mut self, command: &Command) -> Result<(), Rejected> {
         let begins = matches!(command, Command::Cluster(crate::command::ClusterCommand::Init(_)));
         if !begins && command.feature_level() > self.feature_level {
             return Err(Rejected::FeatureLevel { needs: command.feature_level(), at: self.feature_level });

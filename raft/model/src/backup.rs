@@ -44,6 +44,9 @@ pub struct Options {
     /// nobody writes to this one.
     pub in_place: bool,
     pub compression: Compression,
+    /// Level 10: with a backup of each storage volume of the instance: see [`crate::snapshot_group`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_volumes: bool,
 }
 
 /// Configuration at the time of the backup.

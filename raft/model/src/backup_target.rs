@@ -76,6 +76,19 @@ pub struct Series {
     pub last: Option<Run>,
     /// When the last backup was made that succeeded.
     pub newest: Timestamp,
+    /// Level 10: the last trial restore of one of its backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trial: Option<Verified>,
+    /// Level 10: when the last trial restore ended that succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<Timestamp>,
+}
+
+impl Series {
+    /// Returns a series without backups.
+    pub fn new(id: VolumeId) -> Self {
+        Series { id, current: None, last: None, newest: Timestamp::NEVER, trial: None, verified_at: None }
+    }
 }
 
 /// An attempt to make a backup, which is over.
@@ -165,7 +178,17 @@ impl ClusterState {
 
     /// Whether a backup is in transit to a target. Users do not see it among their own.
     pub fn is_scheduled(&self, backup: &Backup) -> bool {
-        self.series_of(backup.volume).any(|(_, series)| series.current == Some(backup.id))
+        let own = (backup.volume, backup.id);
+        let (volume, id) = self.group_root(own).unwrap_or(own);
+        self.series_of(volume).any(|(_, series)| series.current == Some(id))
+    }
+
+    /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.
+    pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
+        let series = self.series.iter().filter(|((_, of), _)| *of == target.name);
+        let trials = series.filter_map(|(_, series)| series.trial.as_ref());
+        let earlier = trials.filter(|trial| Some(*trial) != target.verified.as_ref());
+        target.verified.iter().chain(earlier).filter(|trial| trial.failed.is_some()).collect()
     }
 
     /// Returns the URLs of what names a target in its own configuration.

@@ -27,7 +27,8 @@ pub use proxy::{Endpoint, Ports, Proxy, Side, Socket};
 pub use reference::Reference;
 pub use unix::{DeviceFile, FileKind};
 pub use volume::VolumeDisk;
-pub(crate) use volume::{is_volume, set_volume};
+pub(crate) use volume::is_volume;
+pub use volume::set_volume;
 
 use crate::instance::{Ability, Engine};
 use crate::keys::{self, Entry, InvalidKey, OptionalKey};

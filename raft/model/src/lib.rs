@@ -45,6 +45,7 @@ pub mod rejected;
 pub mod restriction;
 pub mod secrets;
 pub mod snapshot;
+pub mod snapshot_group;
 mod standby;
 pub mod state;
 pub mod table;

@@ -22,6 +22,7 @@ use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
 use crate::snapshot::Snapshot;
+use crate::snapshot_group::GroupVolume;
 use crate::volume::{Volume, VolumeSnapshot};
 use crate::warning::Warning;
 use crate::{
@@ -127,4 +128,7 @@ pub struct ClusterState {
     pub backup_targets: Table<BackupTargetName, BackupTarget>,
     /// What is known of the scheduled backups of each volume, by target.
     pub series: Table<(VolumeId, BackupTargetName), Series>,
+    /// Level 10: the snapshots of storage volumes that belong to a snapshot or backup of a root volume.
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub snapshot_groups: Table<(VolumeId, SnapshotId), Vec<GroupVolume>>,
 }

@@ -344,6 +344,12 @@ fn samples() -> Vec<Command> {
             r#"{{"Snapshot":{{"CreateWithMemory":{{"instance":"{ID}","id":"{SNAP}","name":"s0","at":7,"expires_at":9}}}}}}"#
         ),
         format!(r#"{{"Snapshot":{{"Quiesced":{{"instance":"{ID}","id":"{SNAP}","epoch":3}}}}}}"#),
+        format!(
+            r#"{{"Snapshot":{{"CreateWithVolumes":{{"instance":"{ID}","id":"{SNAP}","name":"s0","at":7,"expires_at":9}}}}}}"#
+        ),
+        format!(
+            r#"{{"Vault":{{"Verified":{{"vault":"nas","verified":{{"at":7,"what":"c1","failed":null}},"series":"{ID}"}}}}}}"#
+        ),
         format!(r#"{{"Instance":{{"CreateOn":{{"instance":{empty},"node":2}}}}}}"#),
     ];
     let texts = texts.into_iter().chain(volume_samples()).collect::<Vec<_>>();
@@ -583,6 +589,7 @@ fn label(command: &Command) -> (&'static str, &'static str) {
                 SnapshotCommand::Forget { .. } => "Forget",
                 SnapshotCommand::CreateWithMemory { .. } => "CreateWithMemory",
                 SnapshotCommand::Quiesced { .. } => "Quiesced",
+                SnapshotCommand::CreateWithVolumes { .. } => "CreateWithVolumes",
             },
         ),
         C::Backup(c) => (
@@ -646,7 +653,7 @@ const VARIANTS: [(&str, usize); 18] = [
     ("project", 4),
     ("network", 12),
     ("pool", 5),
-    ("snapshot", 9),
+    ("snapshot", 10),
     ("vault", 5),
     ("volume", 9),
     ("warning", 4),

@@ -133,7 +133,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let all = client.stored_backups(&backup_target).await?;
             let names = Names::of(&all);
             let found = names.newest(&name, client.project())?;
-            let wanted = RestorePost { name: new_name.unwrap_or_default(), pool: storage.unwrap_or_default() };
+            let wanted = RestorePost {
+                instance_only: false,
+                name: new_name.unwrap_or_default(),
+                pool: storage.unwrap_or_default(),
+            };
             let begun = client.restore_stored(&backup_target, &found.id, &wanted).await?;
             context.follow(&client, &begun, "Restoring").await?;
             let made = if wanted.name.is_empty() { &found.name } else { &wanted.name };

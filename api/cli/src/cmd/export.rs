@@ -5,6 +5,8 @@ use std::path::{Path as FilePath, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path};
 use basalt_types::backup::Post;
+use basalt_types::backup_file::AttachedVolume;
+use basalt_types::operation::Operation;
 use clap::Args;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
@@ -23,6 +25,9 @@ pub(crate) struct Export {
     /// Exclude snapshots
     #[arg(long)]
     instance_only: bool,
+    /// Also export each attached storage volume from the same moment, as INSTANCE.DEVICE.VOLUME.tar.gz beside the file
+    #[arg(long)]
+    with_volumes: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -51,7 +56,10 @@ impl Format {
 
 pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
     let client = context.client()?;
-    let wanted = Post { instance_only: args.instance_only, ..args.format.request() };
+    if args.with_volumes && args.file.as_deref() == Some(FilePath::new(STANDARD)) {
+        bail!("--with-volumes writes several files: specify a directory instead of standard output");
+    }
+    let wanted = Post { instance_only: args.instance_only, with_volumes: args.with_volumes, ..args.format.request() };
     let of = Path::of("instances").segment(&args.instance);
     save(context, &client, (of, args.instance.as_str()), args.file.as_deref(), wanted).await
 }
@@ -73,7 +81,21 @@ pub(crate) async fn save(
     let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
     let made = context.follow(client, &started, &format!("Backing up {name}")).await?;
     let backup = &Client::backup_name(&made)?;
-    let saved = download(client, of.clone(), backup, file).await;
+    let mut volumes = Vec::new();
+    let saved = async {
+        if wanted.with_volumes {
+            download_volumes(client, (name, &made), file, &mut volumes).await?;
+        }
+        download(client, (of.clone(), backup), file, "").await
+    };
+    let saved = Box::pin(saved).await;
+    for (volume, file) in volumes {
+        if saved.is_ok() {
+            context.say(format!("Exported {volume} to {}", file.display()))?;
+        } else if let Err(error) = std::fs::remove_file(&file) {
+            context.warn(&format!("cannot remove {} of the incomplete export: {error}", file.display()));
+        }
+    }
     let deleted = async {
         let deletion = client.delete_backup(of, backup).await?;
         context.follow(client, &deletion, "Cleaning up").await
@@ -87,12 +109,40 @@ pub(crate) async fn save(
     }
 }
 
-/// Returns the path of the file; `None` if that is standard output.
-async fn download(client: &Client, of: Path, backup: &str, file: Option<&FilePath>) -> Result<Option<PathBuf>> {
+/// Saves the volumes of an instance's backup in the directory of its `file`. Adds each to `saved` with its file.
+async fn download_volumes(
+    client: &Client,
+    (instance, made): (&str, &Operation),
+    file: Option<&FilePath>,
+    saved: &mut Vec<(String, PathBuf)>,
+) -> Result<()> {
+    let listed = made.metadata.as_ref().and_then(|metadata| metadata.get("volumes"));
+    let listed = listed.context("the server does not support --with-volumes: export each volume separately")?;
+    let volumes: Vec<AttachedVolume> = serde_json::from_value(listed.clone())?;
+    let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
+    // Other members may have volumes of the same names.
+    let location = client.instance_full(instance).await?.instance.location;
+    let client = client.at(Some(location.as_str()).filter(|member| *member != "none"));
+    for AttachedVolume { id, pool, name, devices } in volumes {
+        let of = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
+        let prefix = format!("{instance}.{}.", devices.first().unwrap_or(&pool).replace('/', "_"));
+        let file = download(&client, (of, &id), directory, &prefix).await?;
+        saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
+    }
+    Ok(())
+}
+
+/// Returns the path of the file; `None` if that is standard output. `prefix` precedes the name that the server proposes.
+async fn download(
+    client: &Client,
+    (of, backup): (Path, &str),
+    file: Option<&FilePath>,
+    prefix: &str,
+) -> Result<Option<PathBuf>> {
     let place = |proposed: &str| match file {
-        Some(directory) if directory.is_dir() => directory.join(proposed),
+        Some(directory) if directory.is_dir() => directory.join(format!("{prefix}{proposed}")),
         Some(file) => file.to_owned(),
-        None => proposed.into(),
+        None => format!("{prefix}{proposed}").into(),
     };
     let (bar, feed) = progress::transfer("Exporting");
     let save = async {

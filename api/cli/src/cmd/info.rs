@@ -115,6 +115,9 @@ fn describe(full: &Full) -> Result<String> {
     for warning in &state.standby_warnings {
         line("Warning", warning)?;
     }
+    for disk in &full.not_backed_up {
+        line("Not in backups", disk)?;
+    }
     if state.pid > 0 {
         line("PID", &state.pid.to_string())?;
         line("Started", &output::time(&state.started_at))?;

@@ -30,6 +30,9 @@ pub(crate) enum Command {
         /// Also save the memory of a running VM
         #[arg(long)]
         stateful: bool,
+        /// Also take a snapshot of this name of each attached storage volume, at the same moment
+        #[arg(long, conflicts_with_all = ["stateful", "reuse"])]
+        with_volumes: bool,
     },
     /// List the snapshots of an instance
     #[command(visible_alias = "ls")]
@@ -62,7 +65,7 @@ pub(crate) enum Command {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::Create { instance, name, expires, no_expiry, reuse, stateful } => {
+        Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
             if let Some(old) = name.as_deref().filter(|_| reuse) {
                 match client.delete_snapshot(&instance, old).await {
                     Ok(operation) => {
@@ -73,7 +76,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 }
             }
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
-            let wanted = SnapshotPost { name: name.unwrap_or_default(), expires_at, stateful };
+            let wanted = SnapshotPost { name: name.unwrap_or_default(), expires_at, stateful, with_volumes };
             let operation = client.create_snapshot(&instance, &wanted).await.map_err(state::named(&instance))?;
             let ended = context.follow(&client, &operation, &format!("Creating a snapshot of {instance}")).await?;
             let url = ended.resources.as_ref().and_then(|r| r.get("instances_snapshots")?.first().cloned());

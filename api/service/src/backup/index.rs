@@ -39,6 +39,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         optimized_header: false,
         kind: kind.into(),
         config: Config { pool: Some(pool_of), ..config },
+        volumes: Vec::new(),
     };
     (index, ids)
 }

@@ -49,6 +49,8 @@ fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::Stored
         created_at: clock::text(backup.created_at),
         size: backup.size,
         incremental: backup.incremental,
+        volumes: Vec::new(),
+        verified_at: String::new(),
     };
     series.backups.iter().map(|backup| (backup.created_at, shown(backup))).collect()
 }
@@ -105,7 +107,7 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     let target = new_instance::target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.on(owner)?;
-    let wire::RestorePost { name, pool } = body;
+    let wire::RestorePost { name, pool, .. } = body;
     let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
     let is_instance = file.index().config.container.is_some();
     let (restore, warnings) = if is_instance {

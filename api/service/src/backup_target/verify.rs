@@ -63,6 +63,7 @@ pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome
         call.propose(Command::BackupTarget(BackupTargetCommand::Verified {
             backup_target: backup_target.name.clone(),
             verified,
+            series: None,
         }))
         .await?;
         outcome.map(|()| Map::new())

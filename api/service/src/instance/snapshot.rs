@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
-use crate::{etag, render, wait};
+use crate::{backup, etag, render, saved_disks, wait};
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
@@ -44,6 +44,12 @@ fn tag(snapshot: &Snapshot) -> String {
 
 pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
     let instance = call.instance(&name)?;
+    if body.with_volumes {
+        if body.stateful {
+            return Err(Error::invalid("with_volumes", "cannot be combined with stateful"));
+        }
+        saved_disks::check_allowed(&call.view, &instance, &basalt_model::keys::project::RESTRICTED_SNAPSHOTS)?;
+    }
     if body.stateful {
         memory::check(&call.view, &instance)?;
     }
@@ -52,19 +58,21 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
     let expires_at = expiry(&call, &instance, &body, at)?;
     let id = SnapshotId(uuid::Uuid::now_v7());
     let name = if body.name.is_empty() {
-        named(&call, &instance, id, (at, expires_at), body.stateful).await?
+        named(&call, &instance, id, (at, expires_at), &body).await?
     } else {
-        let name = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-        propose(&call, &instance, (id, &name), (at, expires_at), body.stateful).await?;
+        let name = SnapshotName::new(body.name.as_str()).map_err(|e| Error::invalid("name", e))?;
+        propose(&call, &instance, (id, &name), (at, expires_at), &body).await?;
         name
     };
     let new = operation_of(&call, "Snapshotting instance", &instance, &name);
     let url = url(&instance, &name);
-    call.start(new, |call, _| async move {
+    let left_out = backup::reported(saved_disks::left_out(&call.view, &instance, body.with_volumes));
+    let started = call.start(new, |call, _| async move {
         wait::snapshot_taken(&call.tasks, instance.id, id).await?;
         call.happened("instance-snapshot-created", url, Some(&instance.project));
         Ok(Map::new())
-    })
+    });
+    outcome::warned(started, left_out)
 }
 
 async fn propose(
@@ -72,10 +80,12 @@ async fn propose(
     instance: &Instance,
     (id, name): (SnapshotId, &SnapshotName),
     (at, expires_at): (Timestamp, Timestamp),
-    stateful: bool,
+    body: &SnapshotPost,
 ) -> Result<(), Error> {
     let (instance, name) = (instance.id, name.clone());
-    let create = if stateful {
+    let create = if body.with_volumes {
+        SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at }
+    } else if body.stateful {
         SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }
     } else {
         SnapshotCommand::Create { instance, id, name, at, expires_at }
@@ -89,13 +99,13 @@ async fn named(
     instance: &Instance,
     id: SnapshotId,
     (at, expires_at): (Timestamp, Timestamp),
-    stateful: bool,
+    body: &SnapshotPost,
 ) -> Result<SnapshotName, Error> {
     for _ in 0..NAME_TRIES {
         let view = call.tasks.cluster.linearizable().await?;
         let name = snapshot_name::name(&view, instance, at);
         let name = name.map_err(|e| Error::invalid("config.snapshots.pattern", e))?;
-        match propose(call, instance, (id, &name), (at, expires_at), stateful).await {
+        match propose(call, instance, (id, &name), (at, expires_at), body).await {
             Ok(()) => return Ok(name),
             Err(Error::Conflict(_)) => {}
             Err(error) => return Err(error),

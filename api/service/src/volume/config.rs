@@ -16,9 +16,13 @@ const INITIAL: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.nam
 const OWNERS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
 
 /// Keys that users cannot set: those that LXD and Incus keep about files on their disks, which clients send along with the
-/// configuration of a volume that they copy, and one of ours.
-const FOREIGN: [&str; 3] =
-    [volume::VOLATILE_IDMAP_LAST.name(), volume::VOLATILE_IDMAP_NEXT.name(), volume::VOLATILE_VERIFIES.name()];
+/// configuration of a volume that they copy, and our own.
+const FOREIGN: [&str; 4] = [
+    volume::VOLATILE_RESTORES.name(),
+    volume::VOLATILE_IDMAP_LAST.name(),
+    volume::VOLATILE_IDMAP_NEXT.name(),
+    volume::VOLATILE_VERIFIES.name(),
+];
 
 /// Checks the configuration of a new volume, and adds the defaults of its pool.
 ///

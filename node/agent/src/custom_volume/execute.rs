@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use basalt_migration::pause::while_paused;
 use basalt_model::volume::{Content, CopyOf, Origin, Report, Stage, Volume, Work};
 use basalt_model::{ClusterState, PoolName, SnapshotId, StateView, VolumeId, snapshot};
 use basalt_pools::layout::{custom_volume, volume_accounting};
@@ -12,7 +13,6 @@ use basalt_transfer::volume::{Source, bring};
 use super::belongs;
 use super::plan::HostStep;
 use super::users::{at_rest, running};
-use crate::pause::while_paused;
 use crate::{Agent, Context};
 
 /// Executes one step. Returns what the cluster has to know of it.
@@ -121,7 +121,7 @@ async fn take(
     let take = async { Ok::<(), StepError>(store.snapshots.take(volume.id, snapshot).await?) };
     let at_once = view.pools.get(&volume.pool).is_some_and(|pool| pool.kind.copies_at_once());
     match volume.content == Content::Block && !at_once {
-        true => while_paused(agent, &running(&agent.ctx, view, volume).await?, take).await?,
+        true => while_paused(&agent.for_migration(), &running(&agent.ctx, view, volume).await?, take).await?,
         false => take.await?,
     }
     Ok(store.snapshots.usage(volume.id, snapshot).await.unwrap_or_default())

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::lookup::{add_tombstone, alive, available};
-use super::{Outcome, exists, not_found};
-use crate::backup::{Backup, Subject};
+use super::{Outcome, exists, invalid, not_found, snapshot_group};
+use crate::backup::{Backup, Options, Subject};
 use crate::change::{Change, Held, Scope};
 use crate::command::BackupCommand;
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, VolumeId};
 
@@ -25,7 +25,7 @@ impl Change for BackupCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        LEVEL_9
+        if matches!(self, BackupCommand::Create { options, .. } if options.with_volumes) { LEVEL_10 } else { LEVEL_9 }
     }
 
     fn scope(&self, state: &ClusterState) -> Scope {
@@ -85,6 +85,14 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     }
     let subject = subject(state, volume)?;
     free_name(state, volume, name)?;
+    if options.with_volumes {
+        snapshot_group::begin(state, (InstanceId(volume.0), id), |state, part| {
+            let (volume, id) = part.key();
+            let name = BackupName::new(id.to_string()).map_err(|error| invalid("name", error.why))?;
+            let options = Options { with_volumes: false, optimized: false, ..*options };
+            create(state, &BackupCommand::Create { volume, id, name, options, at: *at, expires_at: *expires_at })
+        })?;
+    }
     let backup = Backup {
         id,
         volume,

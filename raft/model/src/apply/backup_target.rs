@@ -6,7 +6,7 @@ use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
 use crate::change::{Change, Held};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::Stage;
 use crate::{
     BackupName, BackupTargetName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VolumeId,
@@ -28,17 +28,26 @@ impl Change for BackupTargetCommand {
                 end(state, &(*volume, backup_target.clone()), run);
                 Ok(())
             }
-            BackupTargetCommand::Verified { backup_target, verified } => {
+            BackupTargetCommand::Verified { backup_target, verified, series } => {
                 let found =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(WHAT, backup_target))?;
                 found.verified = Some(verified.clone());
+                let known =
+                    state.series.iter().find(|((_, of), known)| of == backup_target && Some(known.id) == *series);
+                let key = known.map(|(key, _)| key.clone());
+                if let Some(known) = key.and_then(|key| state.series.get_mut(&key)) {
+                    known.trial = Some(verified.clone());
+                    if verified.failed.is_none() {
+                        known.verified_at = Some(verified.at);
+                    }
+                }
                 Ok(())
             }
         }
     }
 
     fn feature_level(&self) -> u32 {
-        LEVEL_9
+        if matches!(self, BackupTargetCommand::Verified { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
@@ -121,10 +130,10 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> O
     }
     // Nobody else uses such a name.
     let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
-    let options = Options { alone: true, ..Options::default() };
+    let options = Options { alone: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create = BackupCommand::Create { volume: *volume, id, name, options, at, expires_at: Timestamp::NEVER };
     create.apply(state)?;
-    let series = series.unwrap_or(Series { id: *volume, current: None, last: None, newest: Timestamp::NEVER });
+    let series = series.unwrap_or_else(|| Series::new(*volume));
     state.series.insert(key, Series { current: Some(id), ..series });
     Ok(())
 }

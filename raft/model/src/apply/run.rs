@@ -85,6 +85,7 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     }
     // Once set, `made` stays set: an agent that reports a failure may not have seen its own earlier report yet.
     let made = report.made || held.is_some_and(|held| held.made);
+    let is_new = made && !held.is_some_and(|held| held.made);
     instance.report = Some(Report { made, ..report.clone() });
     if !report.phase.runs() && !report.starts_by_itself() {
         super::relocate::ended(&mut instance);
@@ -94,6 +95,9 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     let restored = instance.pending.former_spec.is_some()
         && instance.pending.restore.is_some_and(|restore| report.request >= restore.request);
     drop(instance);
+    if is_new && state.feature_level >= crate::level::LEVEL_10 {
+        super::snapshot_group::restored(state, id);
+    }
     if restored {
         super::restore::end(state, id, report.reason.as_deref())?;
     }

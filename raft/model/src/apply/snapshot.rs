@@ -5,18 +5,21 @@ use std::collections::BTreeSet;
 use super::lookup::{add_tombstone, alive, owned};
 use super::{Outcome, backup, exists, not_found};
 use crate::change::{Change, Held, Scope};
-use crate::command::SnapshotCommand;
+use crate::command::{SnapshotCommand, VolumeCommand};
 use crate::instance::{Phase, Restore};
 use crate::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_QUIESCED};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::{Snapshot, Stage};
+use crate::volume::VolumeSnapshot;
 use crate::{ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, SnapshotName};
 
 impl Change for SnapshotCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         state.instances.touch(self.instance());
         match self {
-            SnapshotCommand::Create { .. } | SnapshotCommand::CreateWithMemory { .. } => create(state, self),
+            SnapshotCommand::Create { .. }
+            | SnapshotCommand::CreateWithMemory { .. }
+            | SnapshotCommand::CreateWithVolumes { .. } => create(state, self),
             SnapshotCommand::Rename { instance, id, name } => rename(state, *instance, *id, name),
             SnapshotCommand::Update { instance, id, expires_at } => {
                 find(state, *instance, *id)?.expires_at = *expires_at;
@@ -85,6 +88,7 @@ impl Change for SnapshotCommand {
             | SnapshotCommand::Failed { .. }
             | SnapshotCommand::Forget { .. } => 2,
             SnapshotCommand::CreateWithMemory { .. } | SnapshotCommand::Quiesced { .. } => LEVEL_9,
+            SnapshotCommand::CreateWithVolumes { .. } => LEVEL_10,
         }
     }
 
@@ -151,7 +155,8 @@ fn free_name(state: &ClusterState, instance: InstanceId, name: &SnapshotName) ->
 
 fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     let (SnapshotCommand::Create { instance, id, name, at, expires_at }
-    | SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }) = command
+    | SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }
+    | SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at }) = command
     else {
         return Ok(());
     };
@@ -176,6 +181,29 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
             "instance {} is not running: only then can its memory be saved",
             found.name
         )));
+    }
+    if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
+        super::snapshot_group::begin(state, (*instance, *id), |state, part| {
+            let snapshot = VolumeSnapshot {
+                id: part.snapshot,
+                volume: part.volume,
+                name: name.clone(),
+                description: format!("Taken with instance {}", found.name),
+                config: Default::default(),
+                created_at: *at,
+                expires_at: *expires_at,
+                stage: Stage::Pending,
+                size: 0,
+            };
+            let is_taken =
+                state.snapshots_of_volume(part.volume).any(|other| other.holds_name() && other.name == *name);
+            if let Some(volume) = state.volumes.get(&part.volume).filter(|_| is_taken) {
+                let why =
+                    format!("storage volume {} has a snapshot {name}: delete it, or choose another name", volume.name);
+                return Err(super::invalid("name", why));
+            }
+            VolumeCommand::AddSnapshot(Box::new(snapshot)).apply(state)
+        })?;
     }
     let mut spec = found.spec;
     if has_memory {

@@ -17,7 +17,7 @@ pub enum BackupTargetCommand {
     /// What the target holds stays there.
     Remove(BackupTargetName),
     /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id, which is also
-    /// that of the snapshot.
+    /// that of the snapshot. From level 10, the backup of an instance includes its storage volumes.
     Begin {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
@@ -39,5 +39,8 @@ pub enum BackupTargetCommand {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
         verified: Verified,
+        /// Level 10: the id of the backup's series.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        series: Option<VolumeId>,
     },
 }

@@ -64,6 +64,14 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
+    /// Level 10: like `Create`, and each storage volume of the instance gets a snapshot of the same name and moment.
+    CreateWithVolumes {
+        instance: InstanceId,
+        id: SnapshotId,
+        name: SnapshotName,
+        at: Timestamp,
+        expires_at: Timestamp,
+    },
 }
 
 impl SnapshotCommand {
@@ -78,6 +86,7 @@ impl SnapshotCommand {
             | SnapshotCommand::Failed { instance, .. }
             | SnapshotCommand::Forget { instance, .. }
             | SnapshotCommand::CreateWithMemory { instance, .. }
+            | SnapshotCommand::CreateWithVolumes { instance, .. }
             | SnapshotCommand::Quiesced { instance, .. } => *instance,
         }
     }

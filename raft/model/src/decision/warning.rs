@@ -85,11 +85,13 @@ fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         reported.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
     }
     for backup_target in state.backup_targets.values() {
-        let Some(verified) = &backup_target.verified else { continue };
+        let failed = state.failed_trials(backup_target);
+        let Some((verified, others)) = failed.split_first() else { continue };
+        let others: String = others.iter().take(10).map(|other| format!("; so has that of {}", other.what)).collect();
         let Some(why) = &verified.failed else { continue };
         let entity = format!("/1.0/backup-targets/{}", backup_target.name);
         let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
-        found.insert(cause, format!("The trial restore of {} has failed: {why}", verified.what));
+        found.insert(cause, format!("The trial restore of {} has failed: {why}{others}", verified.what));
     }
 }
 

@@ -4,7 +4,7 @@ use super::{Device, MountOptions, Need, Properties, bad, disk_io, parsed, place,
 use crate::PoolName;
 use crate::instance::Ability;
 use crate::keys::InvalidKey;
-use crate::keys::disk::{PATH, POOL, READONLY, REQUIRED, SIZE, SIZE_STATE, SOURCE};
+use crate::keys::disk::{BACKUP, PATH, POOL, READONLY, REQUIRED, SIZE, SIZE_STATE, SOURCE};
 
 /// The disk at `/`: the instance's own volume in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +113,20 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
 
 /// Returns what the first releases accepted, although it has no effect or breaks a container.
 pub(super) fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
-    [check_size(device, properties), check_place(device)].into_iter().filter_map(Result::err).collect()
+    [check_size(device, properties), check_place(device), check_backup(device, properties)]
+        .into_iter()
+        .filter_map(Result::err)
+        .collect()
+}
+
+fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
+    if BACKUP.text(properties).is_some() && device.volume().is_none() {
+        return Err(bad(
+            BACKUP.name(),
+            "is for storage volumes: the root disk is always saved, and host paths never are",
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses the size of a disk that has none of its own, and one for saved memory that lies elsewhere.

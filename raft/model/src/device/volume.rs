@@ -68,7 +68,7 @@ pub(crate) fn is_volume(properties: &Properties, pool: &PoolName, volume: &Volum
 }
 
 /// Makes the device the same part of another volume.
-pub(crate) fn set_volume(properties: &mut Properties, pool: &PoolName, volume: &VolumeName) {
+pub fn set_volume(properties: &mut Properties, pool: &PoolName, volume: &VolumeName) {
     let source = SOURCE.text(properties).unwrap_or_default();
     let source = match source.split_once('/') {
         Some((_, within)) => format!("{volume}/{within}"),

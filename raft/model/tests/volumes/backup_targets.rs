@@ -9,7 +9,7 @@ use basalt_model::testing::{self, map};
 use basalt_model::volume::{CopyOf, Origin, Report, Volume};
 use basalt_model::{BackupTargetName, Command, Epoch, Generation, Rejected, Timestamp, VolumeId};
 
-use crate::volumes::world::{B, World, create, delete, id, report, run, shot, update, volume};
+use crate::volumes::world::{B, World, create, delete, id, mount, report, run, shot, update, volume};
 
 fn backup_target() -> BackupTargetName {
     testing::backup_target("nas").name
@@ -130,4 +130,59 @@ fn a_moved_volume_goes_on_with_its_series() {
     world.ok(delete(2));
     world.ok(report(2, Report::Gone));
     assert!(world.0.series.is_empty());
+}
+
+/// Instance `a` has the volume `data`. Returns its root volume.
+fn with_volume() -> (World, VolumeId) {
+    let mut world = with_backup_target();
+    world.made(volume(1, "data"));
+    world.ok(world.attach("a", Some(&mount("data"))));
+    let root = world.get("a").id.into();
+    (world, root)
+}
+
+#[test]
+fn the_backups_of_attached_volumes_follow_that_of_the_root() {
+    let (instance, epoch, root) = (testing::instance("a").id, Epoch(1), with_volume().1);
+    let taken = Command::Snapshot(SnapshotCommand::Taken { instance, id: shot(1), epoch, size: 1 });
+    let failed = Command::Snapshot(SnapshotCommand::Failed { instance, id: shot(1), epoch, reason: "full".into() });
+    let removed = Command::Snapshot(SnapshotCommand::Forget { instance, id: shot(1), epoch });
+    let gone = Command::Instance(InstanceCommand::Forget { id: instance, epoch });
+    for steps in [
+        vec![(taken, Stage::Ready), (end(root, 1, None), Stage::Deleting), (removed.clone(), Stage::Deleting)],
+        vec![
+            (failed, Stage::Deleting),
+            (end(root, 1, Some("full")), Stage::Deleting),
+            (removed.clone(), Stage::Deleting),
+        ],
+        vec![(end(root, 1, Some("abandoned")), Stage::Pending), (removed, Stage::Deleting)],
+        vec![(run("a", Intent::Deleted), Stage::Pending), (gone, Stage::Deleting)],
+    ] {
+        let mut world = with_volume().0;
+        world.ok(begin(root, 1));
+        assert!(world.0.is_scheduled(world.0.backups_of(id(1)).next().unwrap()));
+        for (command, stage) in steps {
+            world.ok(command.clone());
+            assert_eq!(world.0.backups_of(id(1)).next().unwrap().stage, stage, "{command:?}");
+        }
+        assert!(world.0.snapshot_groups.is_empty());
+    }
+}
+
+#[test]
+fn a_backup_waits_for_a_busy_volume_unless_it_omits_that() {
+    let (mut world, root) = with_volume();
+    world.taken(1, 9);
+    let mut excluded = World(world.0.clone());
+    excluded.ok(excluded.attach("a", Some(&[&mount("data")[..], &[("backup", "false")]].concat())));
+    let mut released = World(world.0.clone());
+    released.0.feature_level = basalt_model::level::LEVEL_9;
+    let restore = crate::volumes::world::begin(1, basalt_model::volume::Work::Restore(shot(9)), &[]);
+    world.ok(restore.clone());
+    world.busy(begin(root, 1), "storage volume data is being restored");
+    for mut world in [excluded, released] {
+        world.ok(restore.clone());
+        world.ok(begin(root, 1));
+        assert!(world.0.backups.len() == 1 && world.0.snapshot_groups.is_empty());
+    }
 }

@@ -37,6 +37,9 @@ table! {
         "Backup schedule for instances and volumes that do not set backups.schedule.", live,
         since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
+    VERIFY_SCHEDULE: OptionalKey<Schedule> = "verify.schedule", TIMES, "never",
+        "Schedule for trial restores of the newest backup of each instance and volume (@weekly).", live,
+        since(crate::level::LEVEL_10);
 }
 
 /// Whether a key is about an S3 store.

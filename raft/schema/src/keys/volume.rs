@@ -46,6 +46,9 @@ table! {
         since(LEVEL_9);
     VOLATILE_IDMAP_NEXT: OptionalKey<String> = "volatile.idmap.next", TEXT, "",
         "The same for the IDs that were to be applied next.", live, since(LEVEL_9);
+    VOLATILE_RESTORES: OptionalKey<uuid::Uuid> = "volatile.restores", text(), "",
+        "ID of the instance that is being restored with the volume. If that is interrupted, the volume is deleted.", live,
+        since(crate::level::LEVEL_10);
     VOLATILE_VERIFIES: OptionalKey<u64> = "volatile.verifies", text(), "",
         "ID of the member that uses it for a trial restore of a backup, and deletes it afterwards.", live, since(LEVEL_9);
     ZFS_BLOCKSIZE: OptionalKey<u64> = "zfs.blocksize", BYTES, "that of ZFS",

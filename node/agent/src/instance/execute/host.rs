@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use basalt_driver::{Guest, GuestStatus, InstanceDriver, State};
 use basalt_migration::downtime;
 use basalt_migration::failover::fencing;
+use basalt_migration::pause::{LockedVolumes, while_paused};
 use basalt_model::device::Root;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
+use basalt_model::snapshot_group::GroupVolume;
 use basalt_model::volume::Content;
 use basalt_model::{Cluster, Generation, InstanceId, PoolName, SnapshotId, StateView};
 use basalt_pools::layout::{self, accounting};
@@ -18,7 +20,6 @@ use crate::instance::plan::{Actual, Desired, HostStep, Leftover, SnapshotRequest
 use crate::instance::root::new_volume;
 use crate::instance::spec::{self, Purpose};
 use crate::instance::{copy, desired, memory, observe, requirements, snapshot, templates};
-use crate::pause::while_paused;
 use crate::{Agent, Context, device};
 
 /// How long a start waits for the lock on each of the instance's volumes, and a change for their sizes.
@@ -125,14 +126,23 @@ async fn can_go_on(
     }
 }
 
-/// Takes a snapshot. A virtual machine is paused meanwhile.
+/// Takes a snapshot. A virtual machine is paused meanwhile, and so is a container if its storage volumes are included.
 async fn take_snapshot(
     agent: &Arc<Agent>,
     view: &StateView,
     instance: &Instance,
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
-    let ctx = &agent.ctx;
+    let (ctx, migration) = (&agent.ctx, agent.for_migration());
+    let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
+    if !group.is_empty() {
+        group.push((instance.id.into(), snapshot));
+        let take = LockedVolumes::lock(&agent.migration, view, &group).await?.take(&migration);
+        return match instance.spec.kind {
+            Kind::Container => take.await,
+            Kind::VirtualMachine => snapshot::quiesced(ctx, view, instance, snapshot, take).await,
+        };
+    }
     // Lock first: a copy may hold the volume for a long time, and the VM must not stay paused that long.
     let _held = ctx.pools.lock(instance.id).snapshot().await;
     let take = snapshot::take(ctx, view, instance, snapshot);
@@ -140,7 +150,9 @@ async fn take_snapshot(
         Kind::Container => take.await,
         Kind::VirtualMachine => match memory::of_snapshot(view, instance, snapshot) {
             Some(name) => memory::while_saved(agent, (view, instance), name, take).await,
-            None => snapshot::quiesced(ctx, view, instance, snapshot, while_paused(agent, &[instance], take)).await,
+            None => {
+                snapshot::quiesced(ctx, view, instance, snapshot, while_paused(&migration, &[instance], take)).await
+            }
         },
     }
 }

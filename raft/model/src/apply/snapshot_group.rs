@@ -1,0 +1,71 @@
+//! Snapshots and backups of an instance that include its storage volumes.
+
+use super::Outcome;
+use crate::keys::volume::VOLATILE_RESTORES;
+use crate::snapshot::Stage;
+use crate::snapshot_group::GroupVolume;
+use crate::{ClusterState, InstanceId, SnapshotId, VolumeId};
+
+/// Starts a group for the snapshot or backup `id` of an instance. `create` adds the record of one storage volume; if it
+/// refuses any, the state is unchanged.
+pub(super) fn begin(
+    state: &mut ClusterState,
+    (instance, id): (InstanceId, SnapshotId),
+    create: impl Fn(&mut ClusterState, &GroupVolume) -> Outcome,
+) -> Outcome {
+    let Some(found) = state.instances.get(&instance) else { return Ok(()) };
+    let saved = state.saved_volumes(found).into_iter();
+    let volumes: Vec<GroupVolume> = saved.map(|(volume, devices)| GroupVolume::new(id, volume.id, devices)).collect();
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    let mut after = state.clone();
+    volumes.iter().try_for_each(|volume| create(&mut after, volume))?;
+    after.snapshot_groups.insert((instance.into(), id), volumes);
+    *state = after;
+    Ok(())
+}
+
+/// Makes the records of the storage volumes follow that of the root volume. This runs after every command, because
+/// moves, rebuilds, deletions and failovers all change that record. Groups are few and short-lived.
+pub(super) fn follow(state: &mut ClusterState) {
+    let groups = state.snapshot_groups.clone();
+    for (key, volumes) in groups.iter() {
+        let snapshot = state.snapshots.get(&(InstanceId(key.0.0), key.1)).map(|snapshot| snapshot.stage.clone());
+        let is_taken = snapshot == Some(Stage::Ready);
+        let root = snapshot.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
+        for key in volumes.iter().map(GroupVolume::key) {
+            let backup = state.backups.get(&key).map(|backup| &backup.stage);
+            let own = backup.or_else(|| state.volume_snapshots.get(&key).map(|snapshot| &snapshot.stage));
+            let Some(stage) = own.and_then(|own| next_stage(root.as_ref(), own)) else { continue };
+            if let Some(backup) = state.backups.get_mut(&key) {
+                backup.stage = stage;
+            } else if let Some(snapshot) = state.volume_snapshots.get_mut(&key) {
+                snapshot.stage = stage;
+            }
+        }
+        if is_taken || root.is_none() {
+            state.snapshot_groups.remove(key);
+        }
+    }
+}
+
+fn next_stage(root: Option<&Stage>, own: &Stage) -> Option<Stage> {
+    match root {
+        Some(Stage::Pending | Stage::Receiving | Stage::Former) => None,
+        Some(Stage::Ready) => (*own == Stage::Pending).then_some(Stage::Ready),
+        // The owner may still be taking it, and data on disk must always have a record.
+        Some(Stage::Deleting) if *own == Stage::Pending => None,
+        Some(Stage::Deleting | Stage::Failed { .. }) | None => (*own != Stage::Deleting).then_some(Stage::Deleting),
+    }
+}
+
+/// Makes the volumes permanent that were restored for an instance, in the command that completes the instance.
+pub(super) fn restored(state: &mut ClusterState, instance: InstanceId) {
+    let marked = state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));
+    for id in marked.map(|volume| volume.id).collect::<Vec<VolumeId>>() {
+        if let Some(volume) = state.volumes.get_mut(&id) {
+            volume.config.remove(VOLATILE_RESTORES.name());
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Snapshots and backups of an instance that include its storage volumes, all from one moment.
+//!
+//! Each volume has an ordinary snapshot or backup record. The instance's task takes all of them and reports only on that
+//! of the root volume, whose stage the others follow. The group of a backup lasts as long as the backup. That of a
+//! snapshot ends once it is taken: from then on, each snapshot belongs to its volume.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::device::{self, is_volume};
+use crate::instance::Instance;
+use crate::keys::disk;
+use crate::level::LEVEL_10;
+use crate::volume::{Content, Volume};
+use crate::{ClusterState, SnapshotId, VolumeId};
+
+/// The snapshot of one storage volume in a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupVolume {
+    pub volume: VolumeId,
+    pub snapshot: SnapshotId,
+    /// The devices of the instance that refer to the volume.
+    pub devices: Vec<String>,
+}
+
+impl GroupVolume {
+    /// Derives the id of the snapshot from that of the root volume's. It keeps the time, so it sorts like that.
+    pub(crate) fn new(root: SnapshotId, volume: VolumeId, devices: Vec<String>) -> Self {
+        let (high, low) = volume.0.as_u64_pair();
+        let mixed = ((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1;
+        GroupVolume { volume, snapshot: SnapshotId(Uuid::from_u128(root.0.as_u128() ^ u128::from(mixed))), devices }
+    }
+
+    /// Returns the key of its snapshot or backup record.
+    pub fn key(&self) -> (VolumeId, SnapshotId) {
+        (self.volume, self.snapshot)
+    }
+}
+
+impl ClusterState {
+    /// Returns the storage volumes that are saved with an instance, each with all devices that refer to it.
+    pub fn saved_volumes(&self, instance: &Instance) -> Vec<(&Volume, Vec<String>)> {
+        let owner = instance.placement.owner().filter(|_| self.feature_level >= LEVEL_10);
+        let Some((node, _)) = owner else { return Vec::new() };
+        let devices = self.expanded_devices(&instance.project, &instance.spec);
+        let saved = devices.values().filter_map(|properties| {
+            let volume = self.volume_on(node, &instance.project, device::parse(properties).ok()?.volume()?)?;
+            let users = devices.iter().filter(|(_, other)| is_volume(other, &volume.pool, &volume.name));
+            let is_saved = disk::BACKUP.of(properties).unwrap_or(volume.content != Content::Iso);
+            is_saved.then(|| (volume, users.map(|(name, _)| name.clone()).collect()))
+        });
+        let mut saved: Vec<(&Volume, Vec<String>)> = saved.collect();
+        saved.sort_by_key(|(volume, _)| volume.id);
+        saved.dedup_by_key(|(volume, _)| volume.id);
+        saved
+    }
+
+    /// Returns the snapshots that are taken together with this snapshot or backup of a root volume.
+    pub fn group_volumes(&self, root: impl Into<VolumeId>, id: SnapshotId) -> &[GroupVolume] {
+        self.snapshot_groups.get(&(root.into(), id)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the snapshot or backup of a root volume that this one of a storage volume belongs to.
+    pub fn group_root(&self, key: (VolumeId, SnapshotId)) -> Option<(VolumeId, SnapshotId)> {
+        let mut groups = self.snapshot_groups.iter();
+        groups.find(|(_, volumes)| volumes.iter().any(|one| one.key() == key)).map(|(root, _)| *root)
+    }
+}
