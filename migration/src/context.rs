@@ -19,7 +19,7 @@ use crate::lease::Leases;
 use crate::lease::guard::Guard;
 use crate::metrics::Metrics;
 use crate::pause_lock::Paused;
-use crate::state::{Downtimes, Guarded, OutgoingMigrations};
+use crate::state::{Arrived, Downtimes, Guarded, OutgoingMigrations};
 use crate::vm_transport::VmTransport;
 
 /// The agent of this member.
@@ -62,6 +62,7 @@ pub struct Context {
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
     pub guarded: Guarded,
+    pub arrived: Arrived,
 }
 
 /// Waits until a move has ended in another way.

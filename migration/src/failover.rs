@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   owner    fencing: stops its guests before its lease expires
-//!   standby  takeover: commits its copy as the root volume
-//!   owner    preserve_root: on its return, keeps the old root volume as a storage volume
+//!   standby  takeover: commits its copies as the volumes of the group
+//!   owner    preserve: on its return, keeps each old volume under a new name
 //! ```
 
 pub mod fencing;
-pub mod preserve_root;
+pub mod preserve;
 pub(crate) mod takeover;

@@ -1,4 +1,4 @@
-//! Standby copies: root volumes of instances, with their snapshots, on members other than their owners.
+//! Standby copies: root and storage volumes of instances, with their snapshots, on members other than their owners.
 //!
 //! ```text
 //!  owner                                             member that keeps a copy
@@ -11,26 +11,33 @@
 //!
 //! **Invariants.** A copy is a volume with an [id](basalt_model::VolumeId::standby) of its own. No guest uses it, and the pass
 //! over all pools removes it once its member is not to keep it any more. A complete state is always there: pools replace the
-//! content of a volume in one step, or, on ZFS, have that state as a snapshot until all of the next one has come.
+//! content of a volume in one step, or, on ZFS, have that state as a snapshot until all of the next one has come. The copies
+//! of a [group](InstanceGroup) keep the states of one round as snapshots until the next round is complete.
 //!
 //! **Failure.** An interrupted transfer resumes or restarts; until it is complete, the copy is unchanged, whichever
 //! side is killed. Once the copy is too old, a warning reports what prevents its update. The copy of an instance that
 //! was lost with its member is kept.
 
+mod capture;
 mod fetch;
+mod original;
 mod rewind;
 mod round;
 mod schedule;
 mod seed;
+mod update;
 
-use basalt_model::instance::Instance;
-use basalt_model::{ClusterState, Epoch, InstanceId, NodeId};
-use basalt_transfer::volume::standby::original;
+use basalt_model::volume::InstanceGroup;
+use basalt_model::{ClusterState, InstanceId, NodeId};
 
+pub use capture::capture;
+use original::Original;
 pub use schedule::run;
 pub(super) use seed::begin;
 
-/// Returns an instance with its owner, if `node` keeps a copy of it that can be updated now.
-fn reachable(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
-    original(view, node, id).filter(|(_, (owner, _))| view.online(*owner))
+/// Returns the group of an instance with its volumes, if `node` keeps copies of them that can be updated now.
+fn reachable(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(InstanceGroup<'_>, Vec<Original>)> {
+    let group = view.copied_group(node, view.instances.get(&id)?);
+    let originals = Original::all(view, node, &group)?;
+    originals.iter().all(|original| view.online(original.owner.0)).then_some((group, originals))
 }

@@ -2,7 +2,7 @@
 
 use crate::vm_transport::{Line, OutgoingId};
 use basalt_driver::ByteStream;
-use basalt_model::InstanceId;
+use basalt_model::{Epoch, InstanceId};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -20,6 +20,10 @@ pub(super) struct Timeline {
     pub(super) down: Option<Instant>,
     pub(super) copied: Option<Instant>,
 }
+
+/// Instances whose volumes are complete here and that wait for the rest of their groups, with the epochs of their moves.
+#[derive(Debug, Default)]
+pub struct Arrived(pub(super) Mutex<BTreeMap<InstanceId, Epoch>>);
 
 /// Guests that the guard knows.
 #[derive(Debug, Default)]

@@ -6,6 +6,7 @@
 //! epoch is the requested one, and receives anything that is missing; any other is recreated. If the volume cannot be
 //! fetched, the move is aborted, and the source remains the owner.
 
+mod group;
 mod vm;
 mod volumes;
 
@@ -25,7 +26,7 @@ use basalt_transfer::volume::{self, Source, snapshots};
 
 use self::volumes::MovingVolumes;
 use crate::context::{Agent, Context, over};
-use crate::failover::{preserve_root, takeover};
+use crate::failover::{preserve, takeover};
 use crate::precopy::Copying;
 use crate::standby;
 
@@ -38,7 +39,11 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
     let ctx = agent.migration();
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
-    let command = match land(agent, view, instance, moving).await {
+    // Another instance of its group may commit at any time after that.
+    let has_arrived = ctx.arrived.contains(instance.id, moving.target_epoch);
+    let landed = if has_arrived { Ok(()) } else { land(agent, view, instance, moving).await };
+    let command = match landed {
+        Ok(()) if !ctx.arrived.completes_group(view, instance, moving.target_epoch) => return Pass::Done,
         Ok(()) if moving.stage() == Some(LiveStage::Lost) => {
             match takeover::complete(ctx, view, instance, moving).await {
                 Ok(command) => Command::Failover(command),
@@ -112,7 +117,10 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         // The guest would be down for all that time.
         return Err(Move::TARGET_RESTARTED.into());
     }
-    carried.check_space().await?;
+    carried.seed(view, instance).await?;
+    if moving.stage() != Some(LiveStage::Lost) {
+        carried.check_space().await?;
+    }
     tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
     let source = Source {
         node: moving.from,
@@ -127,7 +135,11 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let to = NewVolume { idle: source.selection.snapshots.is_empty(), ..to };
     let has = has || standby::begin(ctx, view, instance, (&store, &root.pool), &to).await?;
     if moving.stage() == Some(LiveStage::Lost) {
-        return if has { Ok(()) } else { Err("its standby copy on this member is incomplete".into()) };
+        return if has && carried.are_here() {
+            Ok(())
+        } else {
+            Err("its standby copy on this member is incomplete".into())
+        };
     }
     let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to };
     let has = match moving.live {
@@ -177,7 +189,7 @@ async fn has_root(
         }
         // Left by an earlier attempt or placement: the valid volume is on the current owner.
         Some(_) => {
-            preserve_root::set(ctx, view, instance).await?;
+            preserve::root(ctx, view, instance).await?;
             store.volumes.destroy(instance.id.into()).await?;
             Ok(false)
         }

@@ -24,6 +24,7 @@ pub const VMS: &str = "/internal/machines";
 pub const IMAGES: &str = "/internal/images";
 pub const VOLUMES: &str = "/internal/volumes";
 pub const STANDBYS: &str = "/internal/standbys";
+pub const STANDBY_STATES: &str = "/internal/standbys/states";
 pub const STREAMS: &str = "/internal/streams";
 pub const TRANSFERS: &str = "/internal/transfers";
 pub const ROUNDS: &str = "/internal/rounds";

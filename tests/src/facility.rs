@@ -116,3 +116,10 @@ pub fn zfs() -> Missing {
 fn missing_program(programs: &[&str]) -> Missing {
     programs.iter().find(|p| host::which(p).is_none()).map(|p| format!("{p} is not installed"))
 }
+
+/// Btrfs pools on loop devices.
+pub fn btrfs() -> Missing {
+    let absent =
+        ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|device| !std::path::Path::new(device).exists());
+    testbed().or_else(|| absent.map(|device| format!("there is no {device}")))
+}

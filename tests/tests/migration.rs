@@ -7,6 +7,7 @@ mod container;
 mod counter;
 mod failover;
 mod fencing;
+mod group;
 mod hardware;
 mod kill;
 mod live;

@@ -1,9 +1,8 @@
-//! Instances that this member takes over from a lost one: their root volume is made of its standby copy.
+//! Instances that this member takes over from a lost one: their volumes are made of its standby copies.
 
+use basalt_model::ClusterState;
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Instance, Move};
-use basalt_model::{ClusterState, VolumeId};
-use basalt_pools::layout;
 use basalt_step::StepError;
 
 use crate::context::Context;
@@ -15,8 +14,11 @@ pub(crate) async fn complete(
     instance: &Instance,
     moving: &Move,
 ) -> Result<FailoverCommand, StepError> {
-    let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
-    let snapshots = ctx.pools.get(&root.pool)?.snapshots.list(VolumeId::from(instance.id)).await?;
+    let (group, mut snapshots) = (view.moving_group(instance), Vec::new());
+    for id in group.ids().collect::<Vec<_>>() {
+        let pool = view.pool_of(id).ok_or("the instance has no root disk")?;
+        snapshots.extend(ctx.pools.get(&pool)?.snapshots.list(id).await?);
+    }
     let (id, target_epoch, at) = (instance.id, moving.target_epoch, ctx.clock.now());
     Ok(FailoverCommand::Complete { id, target_epoch, snapshots: snapshots.into_iter().collect(), at })
 }

@@ -57,8 +57,7 @@ impl Native for Noted {
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         // The state of the last copy is no snapshot of the instance.
         if let Some(taken) = base.and_then(|base| self.taken.get(&base)) {
-            let copies = &self.pools.copies;
-            copies.set(self.instance, *taken, copies.unfit(self.instance)).await;
+            self.pools.copies.rewind(self.instance, *taken).await;
         }
         self.native.build(to, base).await
     }
@@ -112,7 +111,7 @@ mod tests {
         let (instance, disk) = (web.id, Disk::of(&web));
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.earlier(Timestamp(7));
-        pools.copies.set(instance, (disk, now), None).await;
+        pools.copies.rewind(instance, (disk, now)).await;
         let native =
             Noted { native: Arc::new(Broken), pools: pools.clone(), instance, taken: [(old, (disk, taken))].into() };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);

@@ -119,7 +119,7 @@ struct Keeper(BTreeMap<InstanceId, Kept>);
 impl Keeper {
     /// Takes over which copies this member has to keep.
     fn follow(&mut self, ctx: &Context, view: &ClusterState) {
-        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(view, Moment::now(&ctx.clock)));
+        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock)));
         let mut kept = std::mem::take(&mut self.0);
         for id in view.standbys_on(ctx.me) {
             // A copy is due at once unless it is known to be of the present disk.
@@ -142,8 +142,9 @@ impl Keeper {
             pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
         };
         let is_due = |(id, copy): (&InstanceId, &Kept)| {
-            let (instance, _) = reachable(view, ctx.me, *id)?;
-            let is_due = copy.is_due(now, interval(view, instance)) || copy.has_more_space(|| space(*id));
+            let (group, _) = reachable(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
+            let interval = group.instances.iter().map(|instance| interval(view, instance)).min()?;
+            let is_due = copy.is_due(now, interval) || copy.has_more_space(|| space(*id));
             is_due.then_some((copy.begun, *id))
         };
         let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
@@ -175,7 +176,7 @@ impl Keeper {
 
     /// Publishes how old the copies are, and which are late.
     fn notify(&self, ctx: &Context, view: &ClusterState) {
-        let (ages, mut late) = (ctx.pools.copies.ages(view, Moment::now(&ctx.clock)), BTreeMap::new());
+        let (ages, mut late) = (ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock)), BTreeMap::new());
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };
@@ -184,10 +185,14 @@ impl Keeper {
                 Some(age) => (*age, format!("The copy on this member is older than {} s", limit.as_secs())),
                 None => (copy.since.elapsed(), "There is no copy on this member yet".to_owned()),
             };
-            let why = match &copy.failed {
-                _ if age <= limit => continue,
+            if age <= limit {
+                continue;
+            }
+            // The rounds of a group are those of its first instance.
+            let first = self.0.get(&view.copied_group(ctx.me, instance).first().id).unwrap_or(copy);
+            let why = match &first.failed {
                 Some(why) => why.to_string(),
-                None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing its disk".into(),
+                None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing a disk".into(),
                 None => "copying takes that long, or its latest snapshot is that old".into(),
             };
             late.insert(*id, format!("{what}: {why}"));

@@ -1,16 +1,17 @@
 //! Moves to a member that keeps a copy of the instance: they begin with that.
 
 use basalt_model::instance::{Instance, LiveStage};
-use basalt_model::{ClusterState, PoolName, VolumeId};
+use basalt_model::{ClusterState, PoolName, SnapshotId, VolumeId};
+use basalt_pools::standby_copies::Disk;
 use basalt_runtime::chain;
 use basalt_step::StepError;
 use basalt_storage::{Error, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::volume;
 
+use super::original;
 use crate::context::Context;
 
-/// Makes the volume of an instance from this member's copy, which stays. Returns whether there was one: then only what has
-/// changed since has to be fetched.
+/// Makes a volume that moves with an instance from this member's copy, which stays. Returns whether there was one: then only
+/// what has changed since has to be fetched.
 ///
 /// # Errors
 /// The copy is unusable and the owner is lost, so there is no alternative.
@@ -22,12 +23,23 @@ pub(crate) async fn begin(
     to: &NewVolume,
 ) -> Result<bool, StepError> {
     // A round that is still running ends with the beginning of the move.
-    let _held = ctx.pools.lock(VolumeId::standby(instance.id, ctx.me)).read().await;
+    let _held = ctx.pools.lock(VolumeId::standby(to.id, ctx.me)).read().await;
     let is_lost = instance.placement.moving().and_then(|moving| moving.stage()) == Some(LiveStage::Lost);
     if is_lost && ctx.pools.copies.is_replaced(instance) {
         return Err("its disk was replaced after the standby copy on this member was made".into());
     }
-    let error = match copy(ctx, view, instance, place, to).await {
+    let (group, copies) = (view.moving_group(instance), &ctx.pools.copies);
+    let mut state = None;
+    if is_lost && !group.volumes.is_empty() {
+        let round = copies.round(&group);
+        let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
+        state = round.get(&to.id).and_then(|copied| copied.state).filter(|_| group.needs_one_moment());
+    } else if let Some(volume) = view.volumes.get(&to.id)
+        && copies.copied(to.id).is_none_or(|copied| copied.disk != Disk::of_volume(volume))
+    {
+        return Ok(false);
+    }
+    let error = match copy(ctx, view, state, place, to).await {
         Ok(has) => return Ok(has),
         Err(error) => error,
     };
@@ -39,22 +51,28 @@ pub(crate) async fn begin(
     Ok(false)
 }
 
+/// Copies this `state`, or else the newest one.
 async fn copy(
     ctx: &Context,
     view: &ClusterState,
-    instance: &Instance,
+    state: Option<SnapshotId>,
     (store, pool): (&Store, &PoolName),
     to: &NewVolume,
 ) -> Result<bool, Error> {
-    let id = VolumeId::standby(instance.id, ctx.me);
+    let id = VolumeId::standby(to.id, ctx.me);
     if store.volumes.find(id).await?.is_none_or(|found| !found.complete) {
         return Ok(false);
     }
-    let taken = store.snapshots.list(id).await?;
+    let mut taken = store.snapshots.list(id).await?;
+    if let Some(state) = state {
+        let Some(at) = taken.iter().position(|found| *found == state) else { return Ok(false) };
+        taken.truncate(at + 1);
+    }
     let at_once = view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());
     // On ZFS, the present content may be that of a state which has not come as a whole.
-    let point = taken.last().filter(|_| at_once).map_or(Point::Now, |newest| Point::Snapshot(*newest));
-    let mut snapshots = volume::snapshots(view, instance.id);
+    let point =
+        taken.last().filter(|_| at_once || state.is_some()).map_or(Point::Now, |newest| Point::Snapshot(*newest));
+    let mut snapshots = original::snapshots(view, to.id);
     snapshots.retain(|(snapshot, _)| taken.contains(snapshot));
     store.streams.copy(id, &Selection { point, snapshots }, to, &Progress::new()).await?;
     Ok(true)

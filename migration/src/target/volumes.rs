@@ -15,6 +15,8 @@ use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{Source, bring};
 
 use crate::context::{Agent, Context};
+use crate::failover::preserve;
+use crate::standby;
 
 /// The volumes of one move.
 pub(super) struct MovingVolumes<'a> {
@@ -48,6 +50,18 @@ impl<'a> MovingVolumes<'a> {
             volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
         }
         Ok(MovingVolumes { ctx, instance: instance.id, volumes })
+    }
+
+    /// Makes the missing volumes from this member's standby copies, as far as it has any.
+    pub(super) async fn seed(&mut self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+        for Receiving { record, store, to, has, .. } in &mut self.volumes {
+            if !*has {
+                let _held = self.ctx.pools.lock(record.id).write().await;
+                let seeded = standby::begin(self.ctx, view, instance, (&*store, &record.pool), to).await;
+                *has = seeded.map_err(|why| why.of_volume(&record.name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether only changes are left to fetch.
@@ -107,7 +121,8 @@ impl<'a> Receiving<'a> {
         let has = match store.volumes.find(id).await? {
             Some(found) if found.complete && found.epoch == epoch => true,
             Some(found) if found.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
-            Some(_) => {
+            Some(found) => {
+                preserve::volume(ctx, view, (&store, &record.pool), &found).await?;
                 store.volumes.destroy(id).await?;
                 false
             }

@@ -74,6 +74,9 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Asks a volume's owner how many bytes it uses there; level 9. `None` if the owner does not report it.
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64>;
 
+    /// Has the owner of a group take the states for a round of standby copies; level 10.
+    async fn capture(&self, owner: NodeId, request: &standby::RoundRequest) -> Result<(), StepError>;
+
     /// Returns the way to the sessions of a member; level 9.
     fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }

@@ -143,7 +143,9 @@ impl Agent {
         }
         let has_left =
             |id: &&VolumeId| before.volume_concerns(self.ctx.me, **id) && !now.volume_concerns(self.ctx.me, **id);
-        for volume in before.volume_moves.keys().filter(has_left).filter_map(|id| before.volumes.get(id)) {
+        // A member that returns after a failover may never see the move.
+        let moved = before.volume_moves.keys().chain(now.abandoned_volumes.keys());
+        for volume in moved.filter(has_left).filter_map(|id| before.volumes.get(id)) {
             self.volumes.leftovers().insert(volume.id, volume.pool.clone());
             self.wake_volume(volume.id);
         }

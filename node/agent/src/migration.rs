@@ -49,6 +49,7 @@ pub(crate) fn context(ctx: &Context) -> basalt_migration::Context {
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
         guarded: Default::default(),
+        arrived: Default::default(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Ages of standby copies, for users who ask another member than those that keep them.
+//! Ages of standby copies, for users who ask another member than those that keep them. Also the requests of
+//! keepers for the states of a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,16 +7,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::extract::State;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use basalt_controller::failover::StandbyAges;
+use basalt_migration::standby;
 use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
 use basalt_pools::Pools;
 use basalt_pools::standby_copies::Moment;
 use basalt_runtime::clock::Clock;
+use basalt_runtime::{OnExit, Supervisor};
+use basalt_transfer::volume::standby::RoundRequest;
 use futures_util::future::join_all;
+use http::StatusCode;
 
 use super::client::PeerClient;
+use super::vms::AgentSource;
 
 /// Time limit for an answer.
 const DEADLINE: Duration = Duration::from_millis(500);
@@ -26,13 +32,31 @@ type Reported = Vec<(InstanceId, u64)>;
 /// Serves the ages of this member's copies.
 pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Router {
     async fn all(State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>) -> Json<Reported> {
-        Json(reported(&cluster.view(), &pools, &clock))
+        Json(reported(&cluster.view(), cluster.standing().me, &pools, &clock))
     }
     Router::new().route(super::STANDBYS, get(all)).with_state((cluster, pools, clock))
 }
 
-fn reported(view: &ClusterState, pools: &Pools, clock: &Clock) -> Reported {
-    pools.copies.ages(view, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
+/// Takes the states of this member's groups for their keepers.
+pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
+    async fn capture(
+        State((agent, supervisor)): State<(AgentSource, Supervisor)>,
+        Json(request): Json<RoundRequest>,
+    ) -> Result<(), (StatusCode, String)> {
+        let unavailable = || (StatusCode::SERVICE_UNAVAILABLE, "its agent is starting or stopping".to_owned());
+        let agent = agent().ok_or_else(unavailable)?.for_migration();
+        let (done, outcome) = tokio::sync::oneshot::channel();
+        // A task of its own resumes the guests even if the keeper disconnects.
+        supervisor.spawn("states for standby copies", OnExit::Log, async move {
+            let _ = done.send(standby::capture(&agent, &request).await);
+        });
+        outcome.await.map_err(|_| unavailable())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
+    }
+    Router::new().route(super::STANDBY_STATES, post(capture)).with_state((agent, supervisor))
+}
+
+fn reported(view: &ClusterState, me: NodeId, pools: &Pools, clock: &Clock) -> Reported {
+    pools.copies.ages(view, me, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
 }
 
 #[async_trait]
@@ -67,7 +91,7 @@ impl PeerStandbys {
             .map(|node| async move { (node, self.peers.get_json::<Reported>(node, super::STANDBYS, DEADLINE).await) });
         let reported = join_all(asked).await.into_iter().filter_map(|(node, reported)| Some((node, reported.ok()?)));
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (node, reported) in reported.chain([(me, self::reported(&view, &self.pools, &self.clock))]) {
+        for (node, reported) in reported.chain([(me, self::reported(&view, me, &self.pools, &self.clock))]) {
             for (id, age) in reported {
                 copies.entry(id).or_default().push((node, age));
             }

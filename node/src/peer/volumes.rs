@@ -13,7 +13,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use basalt_model::{NodeId, VolumeId};
 use basalt_runtime::chain;
+use basalt_step::StepError;
 use basalt_transfer::Link;
+use basalt_transfer::volume::standby::RoundRequest;
 use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -28,6 +30,8 @@ use super::streams::PeerLink;
 const CHUNK: Duration = Duration::from_secs(120);
 /// Timeout for measuring a volume: its owner may have to scan every file.
 const MEASURING: Duration = Duration::from_secs(60);
+/// Timeout for the snapshots of a group: its owner may have to wait for the volumes.
+const CAPTURING: Duration = Duration::from_secs(300);
 /// Chunk size in bytes.
 const SIZE: usize = 256 << 10;
 /// Maximum length of a refusal's text, in bytes.
@@ -73,6 +77,19 @@ impl VolumeTransport for PeerVolumes {
 
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
         self.0.get_json(owner, &format!("{}/{id}/usage", super::VOLUMES), MEASURING).await.ok()
+    }
+
+    async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
+        let exchange = async {
+            let answer = self.0.post(owner, super::STANDBY_STATES, request).await.map_err(|error| chain(&error))?;
+            if answer.status() == StatusCode::OK {
+                return Ok(());
+            }
+            let text = axum::body::to_bytes(Body::new(answer.into_body()), REFUSAL).await.unwrap_or_default();
+            Err(String::from_utf8_lossy(&text).into_owned())
+        };
+        let taken = tokio::time::timeout(CAPTURING, exchange).await.unwrap_or_else(|_| Err("it timed out".to_owned()));
+        taken.map_err(|why| StepError::PeerGone(format!("its member took no snapshots: {why}")))
     }
 
     fn link(&self, owner: NodeId) -> Box<dyn Link> {

@@ -63,6 +63,10 @@ impl VolumeTransport for NoTransfers {
         Some(1 << 60)
     }
 
+    async fn capture(&self, _: NodeId, _: &basalt_transfer::volume::standby::RoundRequest) -> Result<(), StepError> {
+        Err("this test has no other member".into())
+    }
+
     fn link(&self, _: NodeId) -> Box<dyn basalt_transfer::Link> {
         Box::new(basalt_transfer::Here(self.0.clone().expect("this test has no other member")))
     }

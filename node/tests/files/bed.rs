@@ -57,6 +57,10 @@ impl VolumeTransport for NoTransfers {
         None
     }
 
+    async fn capture(&self, _: NodeId, _: &basalt_transfer::volume::standby::RoundRequest) -> Result<(), StepError> {
+        Err("this test has no other member".into())
+    }
+
     fn link(&self, _: NodeId) -> Box<dyn basalt_transfer::Link> {
         panic!("this test has no other member")
     }

@@ -2,6 +2,9 @@
 //!
 //! A copy counts only while its instance has the [`Disk`] that it was made of. The state tells that at any later time, so a
 //! member need not have been online when the disk was replaced.
+//!
+//! The note of an instance lists all volumes of its last complete round. The copies of a group count only while the note of its
+//! first instance has every volume that the group has now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +16,8 @@ use basalt_driver::host::boot_id;
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::{VOLATILE_UUID, VOLATILE_UUID_GENERATION};
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{ClusterState, InstanceId, SnapshotId, Timestamp};
+use basalt_model::volume::{InstanceGroup, Volume};
+use basalt_model::{ClusterState, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
 use basalt_runtime::host_info;
 use serde::{Deserialize, Serialize};
@@ -43,7 +47,7 @@ impl Moment {
     }
 }
 
-/// Names the root disk of an instance from one rebuild, refresh or restore to the next.
+/// Names the content of a volume from one rebuild, refresh or restore to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Disk(Uuid);
 
@@ -52,6 +56,11 @@ impl Disk {
     pub fn of(instance: &Instance) -> Self {
         let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
         Disk(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
+    }
+
+    /// Returns the present one of a storage volume: the number of its jobs that have ended.
+    pub fn of_volume(volume: &Volume) -> Self {
+        Disk(Uuid::from_u128(volume.job.number.saturating_sub(volume.job.work.is_some().into()).into()))
     }
 
     /// Returns the one that a snapshot of the instance was taken of.
@@ -80,6 +89,18 @@ impl Unfit {
     }
 }
 
+/// What a round has brought of one volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    pub disk: Disk,
+    /// The snapshot of the copy that matches the other volumes of the round. `None` if any state does.
+    pub state: Option<SnapshotId>,
+    pub unfit: Option<Unfit>,
+}
+
+/// The volumes of a complete round, by the ids of the originals.
+pub type Round = BTreeMap<VolumeId, Copied>;
+
 /// What is known of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
@@ -90,8 +111,8 @@ struct Note {
     disk: Option<Disk>,
     /// The boot of the host in which this was noted.
     boot: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    unfit: Option<Unfit>,
+    #[serde(default)]
+    round: Round,
 }
 
 impl Note {
@@ -106,6 +127,8 @@ pub struct Copies {
     directory: PathBuf,
     boot: Option<String>,
     notes: Mutex<BTreeMap<InstanceId, Note>>,
+    /// Orders the changes to the files.
+    writing: tokio::sync::Semaphore,
     late: watch::Sender<Option<Late>>,
 }
 
@@ -121,7 +144,13 @@ impl Copies {
         };
         let files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
         let notes = Mutex::new(files.filter_map(note).collect());
-        Copies { directory, boot: boot_id().ok(), notes, late: watch::channel(None).0 }
+        Copies {
+            directory,
+            boot: boot_id().ok(),
+            notes,
+            writing: tokio::sync::Semaphore::new(1),
+            late: watch::channel(None).0,
+        }
     }
 
     fn notes(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Note>> {
@@ -138,19 +167,28 @@ impl Copies {
         self.notes().get(&instance.id).is_some_and(|note| note.is_replaced(instance))
     }
 
-    /// Returns when streams did not fit to the copy.
-    pub fn unfit(&self, id: InstanceId) -> Option<Unfit> {
-        self.notes().get(&id)?.unfit.clone()
+    /// Returns what the last complete round has brought of a volume.
+    pub fn copied(&self, id: VolumeId) -> Option<Copied> {
+        self.notes().values().find_map(|note| note.round.get(&id).cloned())
     }
 
-    /// Returns the age of each copy, except for those of disks that were replaced.
-    pub fn ages(&self, view: &ClusterState, now: Moment) -> BTreeMap<InstanceId, Duration> {
-        let is_replaced = |id: &InstanceId, note: &Note| view.instances.get(id).is_some_and(|i| note.is_replaced(i));
-        self.notes()
-            .iter()
-            .filter(|(id, note)| !is_replaced(id, note))
-            .map(|(id, note)| (*id, self.age(note, now)))
-            .collect()
+    /// Returns the last complete round of a group, unless a volume was attached or replaced since.
+    pub fn round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
+        let round = self.notes().get(&group.first().id)?.round.clone();
+        let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), Disk::of(instance)));
+        let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, Disk::of_volume(volume))));
+        all.all(|(id, disk)| round.get(&id).is_some_and(|copied| copied.disk == disk)).then_some(round)
+    }
+
+    /// Returns the age of each copy on member `me`, except for those that lack a volume or have one that was replaced.
+    pub fn ages(&self, view: &ClusterState, me: NodeId, now: Moment) -> BTreeMap<InstanceId, Duration> {
+        let counts = |instance: &Instance| {
+            let group = view.copied_group(me, instance);
+            !self.is_replaced(instance) && (group.volumes.is_empty() || self.round(&group).is_some())
+        };
+        let mut ages: BTreeMap<_, _> = self.notes().iter().map(|(id, note)| (*id, self.age(note, now))).collect();
+        ages.retain(|id, _| view.instances.get(id).is_none_or(counts));
+        ages
     }
 
     fn age(&self, note: &Note, now: Moment) -> Duration {
@@ -171,12 +209,55 @@ impl Copies {
         self.late.send_if_modified(|held| held.replace(late.clone()) != Some(late));
     }
 
-    /// Notes that the copy of an instance is complete as of this moment of a disk, and when streams did not fit to it.
-    pub async fn set(&self, id: InstanceId, (disk, moment): (Disk, Moment), unfit: Option<Unfit>) {
-        let note = Note { moment, disk: Some(disk), boot: self.boot.clone(), unfit };
-        let noted = self.write(id, &note).await;
-        self.notes().insert(id, note);
-        if let Err(error) = noted {
+    /// Records a complete round for its instances, which are in the order of their ids.
+    ///
+    /// # Errors
+    /// The former round may still be the recorded one after a restart, so its states must stay.
+    pub async fn record(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
+        let _writing = self.writing.acquire().await;
+        for (id, moment) in moments {
+            let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
+            let note = Note { moment: *moment, disk, boot: self.boot.clone(), round: round.clone() };
+            self.write(*id, &note).await?;
+            self.notes().insert(*id, note);
+        }
+        // These volumes may have been in other groups before, whose states are removed next.
+        self.strike(|id, volume| round.contains_key(&volume) && !round.contains_key(&VolumeId::from(id))).await;
+        tokio::fs::File::open(&self.directory).await?.sync_all().await
+    }
+
+    /// Notes that the copy of a root volume goes back to this moment of a disk. It no longer matches other volumes then.
+    pub async fn rewind(&self, id: InstanceId, (disk, moment): (Disk, Moment)) {
+        let _writing = self.writing.acquire().await;
+        self.strike(|_, volume| volume == VolumeId::from(id)).await;
+        let round = self.notes().get(&id).map(|note| note.round.clone()).unwrap_or_default();
+        self.replace(id, Note { moment, disk: Some(disk), boot: self.boot.clone(), round }).await;
+    }
+
+    /// Notes that the copy of a volume is gone, or has lost its recorded state.
+    pub async fn forget(&self, id: VolumeId) {
+        let _writing = self.writing.acquire().await;
+        self.retain(|instance| VolumeId::from(instance) != id);
+        self.strike(|_, volume| volume == id).await;
+    }
+
+    /// Removes volumes from the rounds of instances.
+    async fn strike(&self, is_gone: impl Fn(InstanceId, VolumeId) -> bool) {
+        let mut changed = Vec::new();
+        for (id, note) in self.notes().iter() {
+            if note.round.keys().any(|volume| is_gone(*id, *volume)) {
+                changed.push((*id, note.clone()));
+            }
+        }
+        for (id, mut note) in changed {
+            note.round.retain(|volume, _| !is_gone(id, *volume));
+            self.replace(id, note).await;
+        }
+    }
+
+    async fn replace(&self, id: InstanceId, note: Note) {
+        self.notes().insert(id, note.clone());
+        if let Err(error) = self.write(id, &note).await {
             tracing::warn!(instance = %id, %error, "the age of its standby copy is not known after a restart");
         }
     }
@@ -219,8 +300,7 @@ mod tests {
         let directory = || dir.path().join("copies");
         let [web, gone] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
         let copies = Copies::read(directory());
-        copies.set(web, (Disk::default(), moment(1000, 50)), None).await;
-        copies.set(gone, (Disk::default(), moment(1, 50)), None).await;
+        copies.record(&[(web, moment(1000, 50)), (gone, moment(1, 50))], &Round::new()).await.unwrap();
         copies.retain(|id| id == web);
         let restarted = Copies::read(directory());
         let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(directory()) };
@@ -232,7 +312,11 @@ mod tests {
             (&rebooted, moment(1070, 10), 70),
             (&rebooted, moment(700, 10), 0),
         ] {
-            assert_eq!(copies.ages(&ClusterState::default(), now), [(web, Duration::from_secs(age))].into(), "{now:?}");
+            assert_eq!(
+                copies.ages(&ClusterState::default(), NodeId(2), now),
+                [(web, Duration::from_secs(age))].into(),
+                "{now:?}"
+            );
         }
     }
 
@@ -242,8 +326,36 @@ mod tests {
         std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();
         let (copies, mut state) = (Copies::read(dir.path().to_owned()), ClusterState::default());
         state.instances.insert(web.id, web.clone());
-        assert!(copies.ages(&state, moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
+        assert!(copies.ages(&state, NodeId(2), moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
         assert_eq!(copies.at(&web), None);
+    }
+
+    #[tokio::test]
+    async fn a_round_counts_until_a_volume_is_attached_replaced_or_copied_with_another_group() {
+        use basalt_model::testing;
+        use basalt_model::volume::{Job, Work};
+
+        let dir = tempfile::tempdir().unwrap();
+        let copies = || Copies::read(dir.path().to_owned());
+        let [web, db] = ["web", "db"].map(testing::instance);
+        let [data, logs, new] =
+            [1, 2, 3].map(|id| Volume { id: VolumeId(Uuid::from_u128(id)), ..testing::volume("p", "v") });
+        let record = async |id: InstanceId, volumes: &[VolumeId]| {
+            let copied = |id| (id, Copied { disk: Disk::default(), state: None, unfit: None });
+            let round = volumes.iter().copied().chain([id.into()]).map(copied).collect();
+            copies().record(&[(id, moment(1, 1))], &round).await.unwrap();
+        };
+        let counts = |volumes: &[&Volume]| {
+            copies().round(&InstanceGroup { instances: vec![&web], volumes: volumes.to_vec() }).is_some()
+        };
+        record(web.id, &[data.id, logs.id]).await;
+        assert!(counts(&[&data, &logs]) && counts(&[&data]) && !counts(&[&data, &new]));
+        let with_job = |work| Volume { job: Job { number: 1, work, failed: None }, ..data.clone() };
+        assert!(counts(&[&with_job(Some(Work::Receive))]) && !counts(&[&with_job(None)]));
+        record(db.id, &[logs.id]).await;
+        assert!(counts(&[&data]) && !counts(&[&logs]));
+        copies().forget(data.id).await;
+        assert!(!counts(&[&data]));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use basalt_tests::testbed::{Node, Options, Slot, Testbed, basalt, basaltd, programs, sweep};
-use basalt_tests::{facility, host, image, wait};
+use basalt_tests::{census, facility, host, image, migration, wait};
 
 /// Enough for the image with the default firmware. Less memory makes the move of the VM shorter.
 const VM_MEMORY: &str = "limits.memory=256MiB";
@@ -64,7 +64,10 @@ fn up(directory: &Path) -> Result<()> {
     let bed = Testbed::start_demo(&options)?;
     let first = &bed.nodes[0];
     form_cluster(&bed)?;
-    launch_containers(&bed, directory)?;
+    import_image(first, directory)?;
+    // Before any other guest runs, as a whole host is lost.
+    lose_host(&bed)?;
+    launch_containers(&bed)?;
     hot_plug(first, directory)?;
     share_volume(first)?;
     back_up(first, directory)?;
@@ -108,14 +111,58 @@ fn form_cluster(bed: &Testbed) -> Result<()> {
     show(first, &["cluster", "list"])
 }
 
-fn launch_containers(bed: &Testbed, directory: &Path) -> Result<()> {
-    let [first, second, _] = &bed.nodes[..] else { bail!("three nodes") };
+fn import_image(first: &Node, directory: &Path) -> Result<()> {
     heading("Building an image from Debian's busybox");
     let file = directory.join("busybox.tar.gz");
     image::busybox(&file)?;
     let file = file.to_str().context("the directory has a plain name")?;
-    show(first, &["image", "import", file, "--alias", "busybox"])?;
+    show(first, &["image", "import", file, "--alias", "busybox"])
+}
 
+/// Kills the agent and the guest of a host. Another one continues from its copies of the container and its volume.
+fn lose_host(bed: &Testbed) -> Result<()> {
+    let [first, _, lost] = &bed.nodes[..] else { bail!("three nodes") };
+    let (api, host) = (first.api(), &lost.name);
+    let run = |line: &str| show(first, &line.split(' ').collect::<Vec<_>>());
+    heading("Launching db with its data on a storage volume; another host keeps a standby copy of both");
+    run(&format!("create busybox db --target {host}"))?;
+    run(&format!("storage volume create default records --target {host}"))?;
+    run("storage volume attach default records db /data")?;
+    run("start db")?;
+    show(first, &["exec", "db", "--", "sh", "-c", "echo order 1 is paid > /data/orders"])?;
+    run("config set db replication.targets=1 replication.failover=true")?;
+    migration::wait_for_copy(&api, "db")?;
+    migration::wait_for_guard(lost)?;
+    run("list -c nsLr")?;
+
+    heading(&format!("Killing the agent and the guest of {host}; db fails over when its lease of 20 s has expired"));
+    let guests = census::guests(lost);
+    // Not `lose_power`: the logical network needs this host's switch later.
+    lost.kill();
+    for guest in guests.values() {
+        host::run(&["kill", "-9", &guest.pid.to_string()])?;
+    }
+    migration::successor(bed, &api, "db", lost)?;
+    run("list -c nsL")?;
+    run("exec db -- cat /data/orders")?;
+
+    heading(&format!("Starting {host} again, which keeps its old volumes: they may hold later writes"));
+    lost.start()?;
+    lost.wait_ready()?;
+    bed.wait_online(3)?;
+    for name in ["db-lost-1", "records-lost-1"] {
+        let path = format!("/1.0/storage-pools/default/volumes/custom/{name}");
+        wait::until_true(&format!("{name} exists"), Duration::from_secs(60), || api.get(&path).map(|_| true))?;
+    }
+    run("storage volume list default")?;
+    run("delete --force db")?;
+    ["records", "db-lost-1", "records-lost-1"]
+        .iter()
+        .try_for_each(|name| run(&format!("storage volume delete default {name}")))
+}
+
+fn launch_containers(bed: &Testbed) -> Result<()> {
+    let [first, second, _] = &bed.nodes[..] else { bail!("three nodes") };
     heading("Launching a container on each host, all through the first");
     for (number, node) in bed.nodes.iter().enumerate() {
         show(first, &["launch", "busybox", &format!("c{}", number + 1), "--target", &node.name])?;

@@ -6,16 +6,17 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, ensure};
+use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
 use basalt_tests::migration::{beside, cluster, successor, wait_for_copy, wait_for_guard, wait_for_leases};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::{census, facility, require, wait};
 use serde_json::{Value, json};
 
-use crate::migration::SECOND;
 use crate::migration::container::{Container, delete_disk};
 use crate::migration::counter::last;
 use crate::migration::live::make;
+use crate::migration::{SECOND, attached, group};
 
 impl Container {
     fn count(&self, node: &Node) -> Result<u64> {
@@ -48,28 +49,37 @@ impl Container {
 
 #[test]
 fn failover() {
-    require!(facility::containers());
+    require!(facility::containers().or_else(facility::btrfs));
     let bed = cluster().unwrap();
     let owner = bed.follower().unwrap();
     let api = beside(&bed, owner);
     api.run("PATCH", "/1.0", &json!({"config": {"cluster.offline_threshold": "5"}})).unwrap();
     let configured = Instant::now();
+    group::make(&bed, owner).unwrap();
+    group::evacuate(owner).unwrap();
     let [c, d] = [("c", "true"), ("d", "false")].map(|(name, failover)| {
         let config =
             json!({"replication.targets": "1", "replication.interval": "1s", "replication.failover": failover});
         make(&api, name, owner, &config).unwrap();
+        if name == "d" {
+            attached::attach(owner, name, Kind::Container).unwrap();
+        }
         Container::start(&api, owner, name).unwrap()
     });
     wait_for_guard(owner).unwrap();
     wait_for_copy(&api, c.name).unwrap();
     wait_for_copy(&api, d.name).unwrap();
+    assert!(owner.basalt(&["info", d.name]).unwrap().contains("dir pool default are not from one moment"));
+    group::stall(owner).unwrap();
     wait_for_leases(configured).unwrap();
 
     owner.lose_power().unwrap();
     let (heir, down) = c.taken_over(&bed, &api, owner).unwrap();
     assert!(down < 30 * SECOND, "{down:?}");
+    group::taken_over(&bed, owner).unwrap();
     counted(&bed).unwrap();
     fenced(&bed, &api, owner, &d);
+    assert!(heir.basalt(&["exec", d.name, "--", "head", "-c", "600", "/data/count"]).unwrap().contains("\u{0}1 "));
     let written = [&c, &d].map(|container| container.count(owner).unwrap());
     owner.start().unwrap();
     owner.wait_ready().unwrap();
@@ -80,18 +90,20 @@ fn failover() {
     }
 
     bed.wait_online(3).unwrap();
+    group::preserved(owner).unwrap();
+    group::delete(heir).unwrap();
     wait_for_guard(heir).unwrap();
     wait_for_copy(&api, c.name).unwrap();
     hangs(&bed, heir, &c, &d);
     census::agree(&bed, 60 * SECOND).unwrap();
 }
 
-/// The leader has measured how long one instance was down.
+/// The leader has measured how long the three guarded instances were down.
 fn counted(bed: &Testbed) -> Result<()> {
     let api = bed.leader()?.api();
     wait::until_true("the leader has counted it", 10 * SECOND, || {
         let metrics = String::from_utf8(api.call("GET", "/1.0/metrics", &Value::Null)?.bytes)?;
-        Ok(metrics.contains("basalt_failover_downtime_seconds_count 1"))
+        Ok(metrics.contains("basalt_failover_downtime_seconds_count 3"))
     })
 }
 

@@ -1,5 +1,5 @@
 //! The kill matrix: a fault of each victim, in each phase of a move, with ten seeds. Each test has one victim and a part of the
-//! seeds, so that it takes minutes.
+//! seeds, so that it takes minutes. The instance writes to a storage volume, too.
 
 use std::ops::RangeInclusive;
 use std::time::Instant;
@@ -29,8 +29,8 @@ fn all(kind: Kind, victim: Victim, seeds: RangeInclusive<u64>) {
         return;
     }
     let bed = match kind {
-        Kind::Container => live::counting(false).unwrap(),
-        Kind::VirtualMachine => vm::counting(false).unwrap(),
+        Kind::Container => live::counting(true).unwrap(),
+        Kind::VirtualMachine => vm::counting(true).unwrap(),
     };
     let threshold = json!({"config": {"cluster.offline_threshold": THRESHOLD}});
     bed.nodes[0].api().run("PATCH", "/1.0", &threshold).unwrap();

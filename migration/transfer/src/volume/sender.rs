@@ -350,11 +350,12 @@ impl VolumeSender {
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
         }
-        if self.runs(source.id).await? {
-            Err(StepError::Refused(format!("instance {} is running", source.name)))
-        } else {
-            Ok(())
+        for user in view.moving_group(source).instances {
+            if self.runs(user.id).await? {
+                return Err(StepError::Refused(format!("instance {} is running", user.name)));
+            }
         }
+        Ok(())
     }
 
     async fn runs(&self, id: InstanceId) -> Result<bool, StepError> {

@@ -2,6 +2,8 @@
 //! and its receiver retries. Snapshots are taken and removed meanwhile: an initial copy may take longer than the
 //! snapshot interval.
 
+mod round;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::member::Health;
 use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
-use basalt_pools::Pools;
+use basalt_pools::{Pools, VolumeGuard};
 use basalt_step::StepError;
 use basalt_storage::Store;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,6 +22,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Context;
 use crate::volume::{VolumeRequest, VolumeSender};
 use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
+
+pub use round::{RoundRequest, RoundState};
 
 /// Volumes that are sent for copies at once.
 const AT_ONCE: usize = 3;
@@ -66,7 +70,11 @@ impl Library for Exporter {
         drop(pools.lock(request.source).read().await);
         loop {
             tokio::time::sleep(POLL).await;
-            let is_wanted = original(&cluster.view(), keeper, InstanceId(request.source.0)).is_some();
+            let view = cluster.view();
+            let is_wanted = match view.volumes.get(&request.source) {
+                Some(volume) => view.is_copied_to(keeper, volume.id) && view.volume_fixed(volume).is_none(),
+                None => original(&view, keeper, InstanceId(request.source.0)).is_some(),
+            };
             if !is_wanted || pools.lock(request.source).is_recalled() {
                 return;
             }
@@ -84,8 +92,8 @@ impl Exporter {
 
     /// Returns the member that asks for its standby copy, if the request is for one.
     fn keeper(&self, request: &Request) -> Option<NodeId> {
-        let (view, instance) = (self.sender.cluster.view(), InstanceId(request.source.0));
-        view.members.keys().copied().find(|node| VolumeId::standby(instance, *node) == request.to)
+        let view = self.sender.cluster.view();
+        view.members.keys().copied().find(|node| VolumeId::standby(request.source, *node) == request.to)
     }
 
     async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
@@ -93,14 +101,15 @@ impl Exporter {
         let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
         let acquired = self.slots.wait(!request.describes && request.have.is_empty()).await;
         // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
-        let _alone = pools.lock(VolumeId::standby(InstanceId(source.0), me)).write().await;
+        let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
         let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch: None };
         let (pool, store) = self.sender.find(&ask).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
         let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
         let held = self.sender.hold(&ask, at_once).await?;
-        if at_once {
+        // A resumed transfer may have all its snapshots already.
+        if at_once && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_marked(*state)) {
             keep_state(&states(pools, keeper), &store, request).await?;
         }
         let exported = pools.lock(source).export_volume().await;
@@ -126,6 +135,16 @@ fn lock_of(snapshot: SnapshotId) -> VolumeId {
 /// again afterwards.
 pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
     pools.lock(lock_of(snapshot)).try_write().is_none()
+}
+
+/// Locks a volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
+pub async fn lock_without(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> VolumeGuard {
+    let held = pools.lock(id).snapshot().await;
+    if !is_sent(pools, snapshot) {
+        return held;
+    }
+    drop(held);
+    pools.lock(id).write().await
 }
 
 /// Limits how many volumes are sent at once. Initial copies are slow, and leave a permit for the others.
@@ -184,6 +203,27 @@ async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Resul
     Ok(store.snapshots.take(volume, next).await?)
 }
 
+/// Locks the volumes of a round, notes the states that the caller is about to take, and removes those that the keeper does
+/// not have. Returns the pool of each state, and the locks.
+pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
+    let (pools, notes) = (&ctx.pools, states(&ctx.pools, request.keeper));
+    let (mut stores, mut held) = (Vec::new(), Vec::new());
+    for RoundState { volume, state, have } in &request.states {
+        held.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
+        held.push(pools.lock(*volume).read().await);
+        let store = pools.get(&ctx.cluster.view().pool_of(*volume).ok_or("one of its volumes no longer exists")?)?;
+        for (of, earlier) in noted(&notes).await? {
+            if of == *volume && !have.contains(&earlier) && !is_sent(pools, earlier) {
+                notes.end(&store, of, earlier).await;
+            }
+        }
+        let added = notes.add(*volume, *state).await;
+        added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
+        stores.push(store);
+    }
+    Ok((stores, held))
+}
+
 /// Removes the states that were kept for copies which are not made any more.
 pub async fn sweep(ctx: &Context) {
     let (view, pools) = (ctx.cluster.view(), &ctx.pools);
@@ -194,10 +234,8 @@ pub async fn sweep(ctx: &Context) {
     for keeper in keepers {
         let states = states(pools, keeper);
         for (volume, state) in noted(&states).await.unwrap_or_default() {
-            let id = InstanceId(volume.0);
-            let owner = view.instances.get(&id).and_then(|instance| instance.placement.owner());
-            let is_kept = owner.is_some_and(|(owner, _)| owner == ctx.me)
-                && view.standbys_of(id).any(|node| node == keeper)
+            let is_kept = view.volume_owner(volume) == Some(ctx.me)
+                && view.is_copied_to(keeper, volume)
                 && may_return(&view, keeper, ctx.clock.now());
             // A guest must be able to start meanwhile. Another member may get its first copy, which can take days.
             if !is_kept
@@ -218,9 +256,9 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
     })
 }
 
-/// The same, even if the owner is offline.
+/// Returns an instance with its owner, if `node` keeps a copy of it and its disk is not being moved or replaced.
 pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
-    let instance = view.instances.get(&id).filter(|_| view.standbys_of(id).any(|keeper| keeper == node))?;
+    let instance = view.instances.get(&id).filter(|_| view.is_keeper(node, id))?;
     let Placement::On { node: owner, epoch } = instance.placement else { return None };
     let is_replaced = instance.pending_restore().is_some() || instance.pending.refresh.is_some();
     let is_there = instance.made() && !is_replaced && instance.run.intent != Intent::Deleted;

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use basalt_migration::failover::preserve;
 use basalt_migration::pause::while_paused;
 use basalt_model::volume::{Content, CopyOf, Origin, Report, Stage, Volume, Work};
 use basalt_model::{ClusterState, PoolName, SnapshotId, StateView, VolumeId, snapshot};
 use basalt_pools::layout::{custom_volume, volume_accounting};
 use basalt_step::StepError;
 use basalt_storage::{Point, Progress, Selection, Store};
-use basalt_transfer::volume::{Source, bring};
+use basalt_transfer::volume::{Source, bring, standby};
 
 use super::belongs;
 use super::plan::HostStep;
@@ -45,7 +46,7 @@ pub(super) async fn perform(
             Some(Report::Taken { snapshot, size })
         }
         HostStep::Remove(snapshot) => {
-            let _held = ctx.pools.lock(volume.id).write().await;
+            let _held = standby::lock_without(&ctx.pools, volume.id, snapshot).await;
             store.snapshots.remove(volume.id, snapshot).await?;
             Some(Report::Removed(snapshot))
         }
@@ -117,7 +118,7 @@ async fn take(
     (store, snapshot): (&Store, SnapshotId),
 ) -> Result<u64, StepError> {
     // Lock first: a copy may hold the volume for a long time, and the VMs must not stay paused that long.
-    let _held = agent.ctx.pools.lock(volume.id).write().await;
+    let _held = agent.ctx.pools.lock(volume.id).snapshot().await;
     let take = async { Ok::<(), StepError>(store.snapshots.take(volume.id, snapshot).await?) };
     let at_once = view.pools.get(&volume.pool).is_some_and(|pool| pool.kind.copies_at_once());
     match volume.content == Content::Block && !at_once {
@@ -177,7 +178,8 @@ async fn destroy(ctx: &Context, volume: &Volume, store: &Store) -> Result<(), St
 }
 
 /// Removes a volume that does not belong here, if a quorum confirms that: it was deleted, or a move has left it.
-pub(super) async fn remove_leftover(ctx: &Context, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
+pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
+    let ctx = &agent.ctx;
     let store = ctx.pools.get(pool)?;
     let _held = ctx.pools.lock(id).write().await;
     let Some(found) = store.volumes.find(id).await? else { return Ok(()) };
@@ -187,11 +189,11 @@ pub(super) async fn remove_leftover(ctx: &Context, pool: &PoolName, id: VolumeId
     if is_present || belongs(&fresh, ctx.me, (id, pool)) || !fresh.may_remove(id, found.epoch) {
         return Ok(());
     }
+    preserve::volume(&agent.migration, &fresh, (&store, pool), &found).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
-    store.volumes.destroy(id).await?;
-    // If it was a standby copy, nobody must take it for one that is there.
-    ctx.pools.copies.retain(|instance| VolumeId::standby(instance, ctx.me) != id);
-    Ok(())
+    // If it is a standby copy, nobody must take it for one that is there.
+    ctx.pools.copies.forget(id.original(ctx.me)).await;
+    Ok(store.volumes.destroy(id).await?)
 }
 
 /// Returns the state as a quorum knows it now.

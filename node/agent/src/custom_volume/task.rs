@@ -76,7 +76,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
 async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
     let pool = agent.volumes.leftovers().get(&id).cloned();
     let Some(pool) = pool else { return Pass::Gone };
-    match execute::remove_leftover(&agent.ctx, &pool, id).await {
+    match execute::remove_leftover(agent, &pool, id).await {
         Ok(()) => {
             agent.volumes.leftovers().remove(&id);
             agent.volumes.sizes.forget(id);

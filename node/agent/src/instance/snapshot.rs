@@ -3,7 +3,7 @@
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, Command, InstanceId, SnapshotId, StateView, Timestamp};
-use basalt_pools::{VolumeGuard, layout};
+use basalt_pools::layout;
 use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 use basalt_storage::Store;
@@ -73,18 +73,8 @@ pub(crate) async fn remove(
     instance: &Instance,
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
-    let _held = lock_without(ctx, instance.id, snapshot).await;
+    let _held = standby::lock_without(&ctx.pools, instance.id.into(), snapshot).await;
     Ok(store(ctx, view, instance)?.snapshots.remove(instance.id.into(), snapshot).await?)
-}
-
-/// Locks the volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
-async fn lock_without(ctx: &Context, id: InstanceId, snapshot: SnapshotId) -> VolumeGuard {
-    let held = ctx.pools.lock(id).snapshot().await;
-    if !standby::is_sent(&ctx.pools, snapshot) {
-        return held;
-    }
-    drop(held);
-    ctx.pools.lock(id).write().await
 }
 
 /// Leaves expired snapshots that are being sent to a standby copy for a later pass. Nobody waits for their removal, and the

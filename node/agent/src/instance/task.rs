@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use basalt_driver::{GuestStatus, State};
 use basalt_migration::failover::fencing::{self, Verdict};
-use basalt_migration::failover::preserve_root;
+use basalt_migration::failover::preserve;
 use basalt_migration::{source, target};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent};
@@ -71,6 +71,10 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         Ok(actual) => actual,
         Err(ended) => return ended,
     };
+    if agent.migration.paused.contains(id) {
+        // The pause has begun during this pass, and must not be reported.
+        return Pass::Done;
+    }
     ctx.samples.guest(id, actual.guest.as_ref());
     if let Some(instance) = instance.filter(|_| ctx.host_network) {
         follow_network(ctx, &view, instance, actual.guest.as_mut()).await;
@@ -255,7 +259,7 @@ async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     for leftover in leftovers {
         if leftover == Leftover::Volume
             && let Some(instance) = fresh.instances.get(&id)
-            && let Err(why) = preserve_root::set(&agent.migration, &fresh, instance).await
+            && let Err(why) = preserve::root(&agent.migration, &fresh, instance).await
         {
             return Pass::Later(why);
         }

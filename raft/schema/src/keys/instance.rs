@@ -156,7 +156,7 @@ table! {
     REPLICATION_INTERVAL: Key<u64> = "replication.interval", INTERVAL, "1m",
         "Interval between the starts of consecutive copies.", live, since(LEVEL_9);
     REPLICATION_TARGETS: Key<usize> = "replication.targets", number(0, 2), "0",
-        "Number of other members that keep a copy of the root disk and its snapshots.", live, since(LEVEL_9);
+        "Number of other members that keep a copy of the root disk and the attached volumes, with their snapshots.", live, since(LEVEL_9);
     SECURITY_AGENT_METRICS: Key<bool> = "security.agent.metrics", BOOL, "true",
         "Whether the guest agent is queried for the VM's addresses, CPU time, memory and disks. Otherwise, the \
          member reports what is visible from the host.", live, since(LEVEL_9), only(VirtualMachine);

@@ -1,0 +1,116 @@
+//! Volumes that this member had when it was lost. Another member continued from a standby copy, which may be
+//! missing the latest changes, so they become storage volumes in which users can look for those changes.
+
+use std::collections::BTreeMap;
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::instance::Instance;
+use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
+use basalt_model::{
+    ClusterState, Command, Epoch, Generation, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName,
+};
+use basalt_pools::layout;
+use basalt_step::StepError;
+use basalt_storage::{FoundVolume, NewVolume, Point, Progress, Selection, Store};
+
+use crate::context::Context;
+
+/// Preserves the root volumes that this member has of the instance, if they were lost with it.
+pub async fn root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    if instance.pending.abandoned.is_empty() {
+        return Ok(());
+    }
+    let _held = ctx.pools.lock(instance.id).write().await;
+    for (pool, store) in ctx.pools.open() {
+        // What a pool fails to report now may be removed a moment later.
+        let Some(found) = store.volumes.find(instance.id.into()).await? else { continue };
+        volume(ctx, view, (&store, &pool), &found).await?;
+    }
+    Ok(())
+}
+
+/// Preserves a root or storage volume that is about to be removed, if it was lost with this member. The caller holds its lock.
+pub async fn volume(
+    ctx: &Context,
+    view: &ClusterState,
+    (store, pool): (&Store, &PoolName),
+    found: &FoundVolume,
+) -> Result<(), StepError> {
+    let id = VolumeId::abandoned(found.id, found.epoch);
+    let is_lost = found.complete && view.was_abandoned(found.id, found.epoch);
+    if !is_lost || view.volumes.contains_key(&id) || view.volume_tombstones.contains_key(&id) {
+        return Ok(());
+    }
+    let (old, project, content, size) = match (view.instances.get(&InstanceId(found.id.0)), view.volumes.get(&found.id))
+    {
+        (Some(Instance { name, project, spec, .. }), _) => {
+            let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
+            (name.as_str(), project, layout::content(spec.kind), size)
+        }
+        (None, Some(old)) if old.content != Content::Iso => (old.name.as_str(), &old.project, old.content, old.size()),
+        // The copy of an ISO image lacks nothing.
+        (None, _) => return Ok(()),
+    };
+    let to = NewVolume::custom(id, Epoch(1), content, None);
+    store.streams.copy(found.id, &Selection::of(Point::Now), &to, &Progress::new()).await?;
+    let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
+    let volume = Volume {
+        id,
+        pool: pool.clone(),
+        project: view.volume_project(project),
+        name: free_name(view, (pool, ctx.me), (project, old), found.epoch)?,
+        owner: ctx.me,
+        epoch: Epoch(1),
+        content,
+        origin: Origin::Abandoned,
+        description: format!("Disk of {old} when {member} was lost: delete it if no data is missing"),
+        config: size.map(|size| ("size".to_owned(), size.to_string())).into_iter().collect::<BTreeMap<_, _>>(),
+        created_at: ctx.clock.now(),
+        generation: Generation(1),
+        stage: Stage::Pending,
+        job: Job::default(),
+    };
+    tracing::warn!(volume = %volume.name, "preserving this member's data from when it was lost");
+    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
+    ctx.cluster.propose(Command::Volume(create)).await?;
+    Ok(())
+}
+
+/// Returns a name that no volume on this member has: an instance or volume of the same name may have been lost, too.
+fn free_name(
+    view: &ClusterState,
+    (pool, me): (&PoolName, NodeId),
+    (project, old): (&ProjectName, &str),
+    epoch: Epoch,
+) -> Result<VolumeName, StepError> {
+    let first = format!("{old}-lost-{epoch}");
+    let (mut name, mut number) = (first.clone(), 1);
+    loop {
+        let found = VolumeName::new(name.as_str()).map_err(|why| StepError::Refused(why.to_string()))?;
+        if !view.volumes_named(pool, project, &found).any(|volume| volume.owner == me) {
+            return Ok(found);
+        }
+        number += 1;
+        name = format!("{first}-{number}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn the_disks_of_two_instances_of_the_same_name_are_kept() {
+        let (mut state, web) = (ClusterState::default(), testing::instance("web"));
+        let earlier = testing::volume("default", "web-lost-1");
+        let (pool, project, name) = (earlier.pool.clone(), earlier.project.clone(), earlier.name.clone());
+        state.volume_names.insert((pool.clone(), project, name, earlier.owner), earlier.id);
+        state.volumes.insert(earlier.id, earlier);
+        let named =
+            |me, epoch| free_name(&state, (&pool, me), (&web.project, "web"), Epoch(epoch)).unwrap().to_string();
+        assert_eq!(named(NodeId(1), 1), "web-lost-1-2");
+        assert_eq!([named(NodeId(1), 3), named(NodeId(2), 1)], ["web-lost-3", "web-lost-1"]);
+    }
+}

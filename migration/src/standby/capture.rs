@@ -1,0 +1,44 @@
+//! The owner's first step in the round of a group: takes the states of all its volumes in one pause of its guests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_driver::State;
+use basalt_step::StepError;
+use basalt_transfer::volume::standby::{RoundRequest, original, prepare};
+
+use crate::context::Agent;
+use crate::pause::while_paused;
+
+/// How long some volumes stay locked during the wait for the others.
+const LOCKING: Duration = Duration::from_secs(60);
+
+/// Takes the requested states. Must not be cancelled: the guests would stay paused.
+pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
+    let ctx = agent.migration();
+    // Readers such as backups may hold the volumes for hours, so they are not excluded.
+    let prepared = tokio::time::timeout(LOCKING, prepare(&ctx.transfers, request)).await;
+    let (stores, _held) = prepared.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
+    let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+    let found =
+        original(&view, request.keeper, request.instance).filter(|(_, owner)| *owner == (ctx.me, request.epoch));
+    let (instance, _) = found.ok_or("the instance is being moved, or its disk is being replaced")?;
+    if request.states.is_empty() {
+        return Ok(());
+    }
+    let guests = view.group_of(instance).instances;
+    let take = async {
+        for (store, wanted) in stores.iter().zip(&request.states) {
+            store.snapshots.take(wanted.volume, wanted.state).await?;
+        }
+        // A start that had begun before the pause is a reader, too.
+        for guest in &guests {
+            let Some(driver) = ctx.drivers.of(guest) else { continue };
+            if driver.inspect(guest.id).await?.is_some_and(|found| found.state == State::Running) {
+                return Err(StepError::Busy("a guest started while its volumes were captured".into()));
+            }
+        }
+        Ok(())
+    };
+    while_paused(agent, &guests, take).await
+}

@@ -1,0 +1,102 @@
+//! Root volumes and storage volumes, as the originals of standby copies.
+
+use basalt_model::instance::Instance;
+use basalt_model::pool::PoolKind;
+use basalt_model::volume::{Content, InstanceGroup, Volume};
+use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId, VolumeName};
+use basalt_pools::layout;
+use basalt_pools::standby_copies::Disk;
+use basalt_transfer::volume;
+use basalt_transfer::volume::standby::original;
+
+/// A volume that is copied. A round ends as soon as any of this changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Original {
+    pub(super) id: VolumeId,
+    /// `None` for a root volume.
+    pub(super) name: Option<VolumeName>,
+    pub(super) owner: (NodeId, Epoch),
+    pub(super) pool: PoolName,
+    pub(super) kind: PoolKind,
+    pub(super) content: Content,
+    pub(super) disk: Disk,
+    /// Grows with each restore under this owner.
+    restores: u64,
+}
+
+impl Original {
+    /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to `keeper` now.
+    pub(super) fn all(view: &ClusterState, keeper: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
+        let roots = group.instances.iter().map(|instance| Self::root(view, original(view, keeper, instance.id)?));
+        let mut all: Vec<Self> =
+            roots.chain(group.volumes.iter().map(|v| Self::custom(view, v))).collect::<Option<_>>()?;
+        all.sort_by_key(|original| original.id);
+        Some(all)
+    }
+
+    fn root(view: &ClusterState, (instance, owner): (&Instance, (NodeId, Epoch))) -> Option<Self> {
+        let pool = view.root_pool(&instance.project, &instance.spec)?;
+        Some(Original {
+            id: instance.id.into(),
+            name: None,
+            owner,
+            kind: view.pools.get(&pool)?.kind,
+            pool,
+            content: layout::content(instance.spec.kind),
+            disk: Disk::of(instance),
+            restores: instance.pending.restore.map_or(0, |restore| restore.request),
+        })
+    }
+
+    fn custom(view: &ClusterState, volume: &Volume) -> Option<Self> {
+        let kind = view.pools.get(&volume.pool)?.kind;
+        view.volume_fixed(volume).is_none().then(|| Original {
+            id: volume.id,
+            name: Some(volume.name.clone()),
+            owner: (volume.owner, volume.epoch),
+            pool: volume.pool.clone(),
+            kind,
+            content: volume.content,
+            disk: Disk::of_volume(volume),
+            restores: volume.job.number,
+        })
+    }
+
+    /// Identifies the history that the volume's states belong to. A file system cannot continue from a state of another
+    /// history; a new one begins with each change of owner, rebuild and restore. The last bits are reserved for
+    /// [`super::fetch`].
+    pub(super) fn history(&self) -> Epoch {
+        Epoch((self.owner.1.0 << 32) + (self.restores << 8))
+    }
+}
+
+/// Returns the snapshots that are copied with a volume, oldest first. They keep their ids.
+pub(super) fn snapshots(view: &ClusterState, id: VolumeId) -> Vec<(SnapshotId, SnapshotId)> {
+    let mut all = volume::snapshots(view, InstanceId(id.0));
+    all.extend(view.snapshots_of_volume(id).filter(|found| found.is_ready()).map(|found| (found.id, found.id)));
+    all
+}
+
+/// Returns the snapshots of a volume in any stage.
+pub(super) fn recorded(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
+    let of_root = view.snapshots_of(InstanceId(id.0)).map(|found| found.id);
+    of_root.chain(view.snapshots_of_volume(id).map(|found| found.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn each_restore_and_each_owner_begins_a_history() {
+        let (mut state, mut data) = (ClusterState::default(), testing::volume("default", "data"));
+        state.pools.insert(data.pool.clone(), testing::pool("default"));
+        let histories = [(1, 0), (1, 7), (2, 0)].map(|(epoch, restores)| {
+            (data.epoch, data.job.number) = (Epoch(epoch), restores);
+            Original::custom(&state, &data).unwrap().history()
+        });
+        assert!(histories[0] < histories[1] && histories[1] < histories[2]);
+    }
+}

@@ -1,0 +1,157 @@
+//! One copy during a round.
+
+use std::collections::BTreeSet;
+
+use basalt_model::instance::Kind;
+use basalt_model::pool::PoolKind;
+use basalt_model::volume::Content;
+use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
+use basalt_pools::VolumeGuard;
+use basalt_pools::standby_copies::{Copied, Disk, Moment};
+use basalt_step::StepError;
+use basalt_storage::{FoundVolume, NewVolume, Point, Selection, Store};
+use basalt_transfer::volume::Source;
+use basalt_transfer::volume::standby::RoundState;
+use uuid::Uuid;
+
+use super::fetch::{Receiving, is_same_history};
+use super::original::{self, Original};
+use crate::context::Context;
+
+/// A locked copy that is being updated.
+pub(super) struct Update<'a> {
+    ctx: &'a Context,
+    pub(super) original: &'a Original,
+    id: VolumeId,
+    store: Store,
+    found: Option<FoundVolume>,
+    /// The snapshots that the copy had before, oldest first.
+    had: Vec<SnapshotId>,
+    /// The snapshots that it has afterwards.
+    kept: BTreeSet<SnapshotId>,
+    /// What the last complete round brought.
+    former: Option<Copied>,
+    /// What this round brings, and as of when.
+    pub(super) next: Copied,
+    pub(super) moment: Moment,
+    _held: VolumeGuard,
+}
+
+impl<'a> Update<'a> {
+    /// Locks and inspects a copy. With `together`, it is only usable with other copies from the same round.
+    pub(super) async fn begin(ctx: &'a Context, original: &'a Original, together: bool) -> Result<Self, StepError> {
+        let (id, store) = (VolumeId::standby(original.id, ctx.me), ctx.pools.get(&original.pool)?);
+        let _held = ctx.pools.lock(id).write().await;
+        let found = store.volumes.find(id).await?.filter(|found| found.complete);
+        if found.is_none() {
+            // What is known of its age is that of one on a disk that was lost, for example.
+            ctx.pools.copies.forget(original.id).await;
+        }
+        let former = ctx.pools.copies.copied(original.id).filter(|former| former.disk == original.disk);
+        let state = (together && original.content != Content::Iso).then(RoundState::new_id);
+        // A new copy would drop the former round. Only ZFS needs one in order to receive streams again.
+        let holds_round = state.is_some() && former.is_some() && original.kind != PoolKind::Zfs;
+        // Files can be compared with those of any earlier state.
+        let continues = holds_round || !original.kind.copies_at_once();
+        let found = found.filter(|found| continues || is_same_history(found.epoch, original.history()));
+        let unfit = former.as_ref().filter(|_| found.is_some()).and_then(|former| former.unfit.clone());
+        let (had, next) = (store.snapshots.list(id).await?, Copied { disk: original.disk, state, unfit });
+        let (kept, moment) = (BTreeSet::new(), Moment::now(&ctx.clock));
+        let mut update = Update { ctx, original, id, store, found, had, kept, former, next, moment, _held };
+        if state.is_some() {
+            update.drop_unfinished().await?;
+        }
+        Ok(update)
+    }
+
+    fn former_state(&self) -> Option<SnapshotId> {
+        self.former.as_ref()?.state
+    }
+
+    /// Removes the states of rounds that were not completed, except for the newest, on which the next changes are based.
+    async fn drop_unfinished(&mut self) -> Result<(), StepError> {
+        let recorded: BTreeSet<_> = original::recorded(&self.ctx.cluster.view(), self.original.id).collect();
+        let later = self.had.iter().rev().take_while(|state| Some(**state) != self.former_state());
+        let unfinished: Vec<_> = later.skip(1).filter(|state| !recorded.contains(*state)).copied().collect();
+        for state in &unfinished {
+            self.store.snapshots.remove(self.id, *state).await?;
+        }
+        self.had.retain(|state| !unfinished.contains(state));
+        Ok(())
+    }
+
+    /// Returns the state that the owner has to take beforehand.
+    pub(super) fn wanted(&self) -> Option<RoundState> {
+        let state = self.next.state.filter(|_| self.original.kind.copies_at_once())?;
+        Some(RoundState { volume: self.original.id, state, have: self.had.clone() })
+    }
+
+    /// Fetches what the copy is missing.
+    pub(super) async fn fetch(&mut self, view: &ClusterState) -> Result<(), StepError> {
+        let (ctx, original) = (self.ctx, self.original);
+        let selection = self.select(view)?;
+        let root = view.instances.get(&InstanceId(original.id.0));
+        let is_current = original.content == Content::Iso && self.former.is_some()
+            || self.next.state.is_none() && root.and_then(|root| ctx.pools.copies.at(root)) == Some(self.moment.at);
+        if self.found.is_some() && is_current {
+            self.kept.extend(&self.had);
+            return Ok(());
+        }
+        self.kept.extend(selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next.state));
+        let ((node, epoch), pool) = (original.owner, &original.pool);
+        let source = Source { node, pool: pool.clone(), volume: original.id, epoch, selection, runs: false };
+        let stamp = self.found.as_ref().map_or_else(|| original.history(), |found| found.epoch);
+        let to =
+            NewVolume { replaces: true, follows: true, ..NewVolume::custom(self.id, stamp, original.content, None) };
+        let (place, found) = ((&self.store, pool), self.found.as_ref());
+        let incoming = Receiving { source: &source, place, to: &to, found, snapshots: &self.kept };
+        let brought = incoming.bring(ctx, self.next.unfit.clone()).await;
+        // ZFS drops states when a copy is rolled back or sent again.
+        if let Some(former) = self.former_state().filter(|_| self.next.state.is_some())
+            && !self.store.snapshots.list(self.id).await?.contains(&former)
+        {
+            ctx.pools.copies.forget(original.id).await;
+        }
+        self.next.unfit = brought?;
+        if let Some(state) = self.next.state.filter(|_| !original.kind.copies_at_once()) {
+            // The next round changes the copy before the others of its group have arrived.
+            self.store.snapshots.take(self.id, state).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns what is copied, and corrects the moment if that is an earlier one.
+    fn select(&mut self, view: &ClusterState) -> Result<Selection, StepError> {
+        let mut snapshots = original::snapshots(view, self.original.id);
+        let root = view.instances.get(&InstanceId(self.original.id.0));
+        if self.original.kind.copies_at_once() {
+            // The owner takes this snapshot for this copy, and the next copy is based on it.
+            let state = self.next.state.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
+            snapshots.push((state, state));
+        } else if let Some(vm) = root.filter(|root| root.spec.kind == Kind::VirtualMachine) {
+            // Where a snapshot takes as long as a copy, the VM would have to wait for each one.
+            let newest = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();
+            let newest = newest.filter(|newest| Disk::of_snapshot(vm, newest) == Disk::of(vm));
+            let newest = newest
+                .ok_or("in this storage pool, only the latest snapshot of a VM's current disk is copied: take one")?;
+            self.moment = self.moment.earlier(newest.created_at);
+            return Ok(Selection { point: Point::Snapshot(newest.id), snapshots });
+        }
+        Ok(Selection { point: Point::Now, snapshots })
+    }
+
+    /// Removes earlier states, once the round is complete.
+    pub(super) async fn prune(&self) -> Result<(), StepError> {
+        // A snapshot that the copy lacks may have been taken just before the state that it has now, and a file system can
+        // only add it to an earlier one: so that stays, too.
+        let lacks_any =
+            original::recorded(&self.ctx.cluster.view(), self.original.id).any(|id| !self.kept.contains(&id));
+        let last = self.had.last().filter(|_| lacks_any && self.original.kind.copies_at_once());
+        for snapshot in self.store.snapshots.list(self.id).await? {
+            if !self.kept.contains(&snapshot) && last != Some(&snapshot) {
+                self.store.snapshots.remove(self.id, snapshot).await?;
+            }
+        }
+        Ok(())
+    }
+}
