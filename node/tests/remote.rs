@@ -257,7 +257,7 @@ fn wanted(protocol: Protocol, server: &str, name: &str) -> RemoteImage {
         kind: None,
         project: String::new(),
     };
-    RemoteImage { source, name: name.into(), secret: String::new() }
+    RemoteImage { source, name: name.into(), secret: String::new(), policy: Default::default() }
 }
 
 fn tiny(server: &Server) -> RemoteImage {
@@ -517,4 +517,26 @@ async fn another_server_pinned_by_its_certificate() {
     assert!(host.fails(&image).await.contains("certificate"));
     image.source.certificate = "nonsense".into();
     host.fails(&image).await;
+}
+
+#[tokio::test]
+async fn a_tenant_downloads_from_a_private_server_only_if_it_is_listed() {
+    let (server, other) = (Server::start().await, Server::start().await);
+    let host = Host::new(&server);
+    server.streams("one", 0);
+    server.put("/away", Answer::Redirect(format!("{}/image", other.url())));
+    let restricted = |mut wanted: RemoteImage, listed: Option<&Server>| {
+        wanted.policy.public_only = true;
+        wanted.policy.listed = listed.map(|server| [server.url().replace("https://", "")].into());
+        wanted
+    };
+    for (listed, why) in [(None, "has a private address"), (Some(&other), "is not in restricted.images.servers")] {
+        let error = host.fails(&restricted(tiny(&server), listed)).await;
+        assert!(error.contains(why), "{error}");
+    }
+    assert_eq!(server.asked.load(Ordering::SeqCst), 0);
+    let redirected = wanted(Protocol::Direct, &format!("{}/away", server.url()), "");
+    let error = host.fails(&restricted(redirected, Some(&server))).await;
+    assert!(error.contains("has a private address"), "{error}");
+    host.pull(&restricted(tiny(&server), Some(&server))).await.unwrap();
 }

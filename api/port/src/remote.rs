@@ -1,11 +1,11 @@
 //! Images on other servers: look-up, download, upload. Implemented by the node, the only component that opens
 //! connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use basalt_model::image::{Image, UpdateSource};
-use basalt_model::{Fingerprint, Timestamp};
+use basalt_model::{ClusterState, Fingerprint, ProjectName, Timestamp, restriction};
 
 use crate::error::PortError;
 use crate::image::ImageFacts;
@@ -18,6 +18,26 @@ pub struct RemoteImage {
     pub name: String,
     /// One-time secret for an image that is not public.
     pub secret: String,
+    pub policy: ServerPolicy,
+}
+
+/// The servers that a project may download from. The default adds no restriction to those of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ServerPolicy {
+    /// The only servers that a request may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
+    pub listed: Option<BTreeSet<String>>,
+    /// Whether servers that are not listed must have public addresses.
+    pub public_only: bool,
+}
+
+impl ServerPolicy {
+    /// Returns the policy of a project. `by_tenant` says that a restricted client has chosen the server.
+    pub fn of(state: &ClusterState, project: &ProjectName, by_tenant: bool) -> Self {
+        match state.projects.get(project).filter(|project| restriction::restricted(project)) {
+            Some(project) => ServerPolicy { listed: restriction::image_servers(project), public_only: by_tenant },
+            None => ServerPolicy::default(),
+        }
+    }
 }
 
 /// One file of an offered image.

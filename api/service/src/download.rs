@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use basalt_model::Fingerprint;
 use basalt_model::image::Protocol;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{Offer, RemoteImage, Remotes};
+use basalt_port::remote::{Offer, RemoteImage, Remotes, ServerPolicy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +26,8 @@ struct Origin {
     protocol: Protocol,
     certificate: String,
     fingerprint: Option<Fingerprint>,
+    /// A download that follows redirects under one policy is no answer to a request under another.
+    policy: ServerPolicy,
 }
 
 /// A download shared by all its waiters.
@@ -62,6 +64,7 @@ impl Downloads {
             protocol: wanted.source.protocol,
             certificate: wanted.source.certificate.clone(),
             fingerprint: offer.fingerprint.clone(),
+            policy: wanted.policy.clone(),
         };
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         running.retain(|_, download| download.strong_count() > 0);

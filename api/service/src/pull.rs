@@ -20,7 +20,7 @@ use basalt_model::{
 };
 use basalt_port::clock;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{Offer, RemoteImage};
+use basalt_port::remote::{Offer, RemoteImage, ServerPolicy};
 use basalt_types::operation::Class;
 use serde_json::Map;
 
@@ -225,7 +225,8 @@ pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> 
     let Some(source) = old.update_source.clone() else {
         return Err(Error::Refused("the image did not come from another server, so it cannot be refreshed".into()));
     };
-    let wanted = RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone() };
+    let policy = ServerPolicy::of(&tasks.view(), old.charged_to(), old.tenant.is_some());
+    let wanted = RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone(), policy };
     let options = ImageOptions {
         public: old.public,
         auto_update: old.auto_update,

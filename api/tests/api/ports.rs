@@ -367,6 +367,8 @@ pub(crate) struct FakeRemotes {
     pub(crate) directory: PathBuf,
     /// Content by name, or by project and name.
     pub(crate) images: Mutex<BTreeMap<String, &'static [u8]>>,
+    /// Policy of the last look-up.
+    pub(crate) policy: Mutex<basalt_port::remote::ServerPolicy>,
     /// Names of all downloads so far, and a lock that makes downloads wait.
     pub(crate) pulls: Mutex<Vec<String>>,
     pub(crate) hold: tokio::sync::RwLock<()>,
@@ -400,6 +402,7 @@ impl Remotes for FakeRemotes {
     }
 
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
+        self.policy.lock().unwrap().clone_from(&wanted.policy);
         let images = self.images.lock().unwrap();
         let found =
             images.get(&place(wanted)).ok_or_else(|| PortError::NotFound(format!("Image {:?}", wanted.name)))?;

@@ -196,3 +196,20 @@ async fn what_cannot_be_copied_is_refused_on_both_sides() {
     assert!(why.contains("limits.instances"), "{why}");
     assert_eq!(target.get(INSTANCES).await.ok(), json!(["/1.0/instances/taken"]));
 }
+
+#[tokio::test]
+async fn another_server_brings_no_snapshots_that_the_project_blocks() {
+    let (near, far) = (World::of(1).await, World::of(1).await);
+    let config = json!({"restricted": "true", "features.profiles": "false"});
+    far.client().post("/1.0/projects", json!({"name": "lab", "config": config})).await.ok();
+    near.create("a", false).await;
+    let source = near.client();
+    source.post(VOLUMES, json!({"name": "a"})).await.ok();
+    for all in [INSTANCES, VOLUMES] {
+        let (from, to) = (format!("{all}/a"), format!("{all}?project=lab"));
+        source.done(source.post(&format!("{from}/snapshots"), json!({"name": "s0"})).await).await;
+        let post = json!({"name": "a", "source": {"type": "migration"}});
+        let [_, received] = copy("pull", [&near, &far], (&from, json!({"name": "a"})), (&to, post)).await;
+        assert!(received.err.contains("restricted.snapshots"), "{received:?}");
+    }
+}

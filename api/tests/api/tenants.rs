@@ -88,3 +88,23 @@ async fn a_tenant_puts_volumes_only_on_members_that_it_already_uses() {
     world.create_on("c", false, "?project=lab&target=node2").await;
     tenant.post(&there, json!({"name": "b"})).await.ok();
 }
+
+#[tokio::test]
+async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
+    let world = World::of(1).await;
+    let tenant = tenant(&world, json!({"restricted.images.servers": "far", "features.images": "false"})).await;
+    let client = world.client();
+    let policy = || {
+        let policy = std::mem::take(&mut *world.remotes.policy.lock().unwrap());
+        (policy.listed == Some(["far".to_owned()].into()), policy.public_only)
+    };
+    world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
+    let body = json!({"source": {"type": "image", "server": "https://far", "alias": "tiny"}, "auto_update": true});
+    client.done(tenant.post("/1.0/images?project=lab", body.clone()).await).await;
+    assert_eq!(policy(), (true, true));
+    let refresh = format!("/1.0/images/{}/refresh", basalt_port::secret::sha256(b"first"));
+    client.done(client.post(&refresh, json!({})).await).await;
+    assert_eq!(policy(), (true, true));
+    client.done(client.post("/1.0/images?project=lab", body).await).await;
+    assert_eq!(policy(), (true, false));
+}

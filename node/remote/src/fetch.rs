@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use basalt_port::remote::ServerPolicy;
 use basalt_runtime::{Task, spawn_blocking};
 use bytes::Bytes;
 use http::header::{
@@ -53,6 +54,7 @@ pub struct ServerAccess {
     /// Networks that the operator allows although `guard` would refuse them.
     pub allowed: Vec<IpNet>,
     pub proxies: Proxies,
+    pub policy: ServerPolicy,
 }
 
 /// Sends requests to image servers.
@@ -239,6 +241,7 @@ async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>,
     // One refused address rules out the name: otherwise the server could choose which address is used.
     for address in &addresses {
         guard::judge(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
+        guard::judge_for_project(url, address.ip(), &access.policy).map_err(|why| Error::refused(url, why))?;
     }
     let name = ServerName::try_from(url.host().to_owned()).map_err(|e| Error::refused(url, e))?;
     if let Some(proxy) = proxy {

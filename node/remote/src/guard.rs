@@ -1,9 +1,14 @@
 //! Addresses that may be contacted for images and copies. A user who may request one must not be able to make this host
 //! connect to itself, or to services that trust every host on their link (cloud metadata services).
+//! Tenants must not reach the operator's private networks either.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use basalt_model::keys::project::RESTRICTED_IMAGES_SERVERS;
+use basalt_port::remote::ServerPolicy;
 use ipnet::IpNet;
+
+use crate::url::Url;
 
 /// Address of a cloud metadata service outside the link-local ranges.
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
@@ -21,6 +26,42 @@ pub(super) fn judge(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
         Some(_) if allowed.iter().any(|net| net.contains(&address)) => Ok(()),
         Some(what) => Err(format!("{address} is {what}; images.remote_allowed_addresses can allow it")),
         None => Ok(()),
+    }
+}
+
+/// Checks the server that a request names against the list of its project.
+pub(super) fn judge_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
+    let Some(listed) = policy.listed.as_ref().filter(|_| !is_listed(url, policy)) else { return Ok(()) };
+    let listed: Vec<&str> = listed.iter().map(String::as_str).collect();
+    Err(format!("is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}", listed.join(", ")))
+}
+
+/// Checks an address of the server in `url`. The refusal omits it: a tenant need not learn what internal names resolve to.
+pub(super) fn judge_for_project(url: &Url, address: IpAddr, policy: &ServerPolicy) -> Result<(), String> {
+    if !policy.public_only || is_public(address) || is_listed(url, policy) {
+        return Ok(());
+    }
+    Err(format!("has a private address; {RESTRICTED_IMAGES_SERVERS} of the project can allow it"))
+}
+
+fn is_listed(url: &Url, policy: &ServerPolicy) -> bool {
+    let mut listed = policy.listed.iter().flatten().filter_map(|server| Url::parse(&format!("https://{server}")).ok());
+    listed.any(|server| server.authority() == url.authority())
+}
+
+fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => {
+            // Carrier-grade NAT, protocol assignments, benchmarks, and the reserved range.
+            let is_special =
+                matches!(v4.octets(), [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..] | [240..=255, ..]);
+            kind_v4(v4).is_none() && !v4.is_private() && !is_special
+        }
+        IpAddr::V6(v6) => match inner(v6) {
+            Some(v4) => is_public(v4.into()),
+            // Global unicast, without Teredo and the documentation range.
+            None => matches!(v6.segments(), [0x2000..=0x3fff, ..]) && !matches!(v6.segments(), [0x2001, 0 | 0xdb8, ..]),
+        },
     }
 }
 
@@ -103,6 +144,23 @@ mod tests {
             ["10.0.0.1", "192.168.1.1", "8.8.8.8", "fd00::1", "2001:db8::1", "64:ff9b::808:808", "2002:808:808::1"]
         {
             assert_eq!(judge(good.parse().unwrap(), &[]), Ok(()), "{good}");
+        }
+    }
+
+    #[test]
+    fn tenants_reach_private_addresses_only_of_listed_servers() {
+        let policy = ServerPolicy { listed: Some(["Mirror.invalid:443".to_owned()].into()), public_only: true };
+        let allows = |url: &str, address: &str| {
+            judge_for_project(&Url::parse(url).unwrap(), address.parse().unwrap(), &policy).is_ok()
+        };
+        let v4 = ["10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "198.19.0.1", "240.0.0.1", "127.0.0.1"];
+        let v6 = ["::1", "fd00::1", "fec0::1", "::ffff:10.0.0.1", "64:ff9b::a00:1", "2002:c0a8:101::1"];
+        for private in v4.into_iter().chain(v6) {
+            assert!(allows("https://mirror.invalid/images", private), "{private}");
+            assert!(!allows("https://mirror.invalid:8443", private) && !allows("https://other.invalid", private));
+        }
+        for public in ["172.32.0.1", "100.128.0.1", "2a00::1", "64:ff9b::ac20:1"] {
+            assert!(allows("https://other.invalid", public), "{public}");
         }
     }
 

@@ -67,7 +67,19 @@ impl NodeRemotes {
     pub async fn access(&self, certificate: &str) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
-        Ok(ServerAccess { tls: self.fetcher.tls(certificate).await?, allowed, proxies: Proxies::of(&view.config) })
+        Ok(ServerAccess {
+            tls: self.fetcher.tls(certificate).await?,
+            allowed,
+            proxies: Proxies::of(&view.config),
+            policy: Default::default(),
+        })
+    }
+
+    /// Returns access to the server of an image, if the project may use it.
+    async fn access_to(&self, wanted: &RemoteImage) -> Result<ServerAccess, Error> {
+        let url = Url::parse(&wanted.source.server)?;
+        guard::judge_server(&url, &wanted.policy).map_err(|why| Error::refused(&url, why))?;
+        Ok(ServerAccess { policy: wanted.policy.clone(), ..self.access(&wanted.source.certificate).await? })
     }
 
     /// Checks an address before anything is connected.
@@ -90,7 +102,7 @@ impl NodeRemotes {
     }
 
     async fn found(&self, wanted: &RemoteImage) -> Result<Offer, Error> {
-        let access = self.access(&wanted.source.certificate).await?;
+        let access = self.access_to(wanted).await?;
         let base = Url::parse(&wanted.source.server)?;
         match wanted.source.protocol {
             Protocol::Simplestreams => {
@@ -119,7 +131,7 @@ impl Remotes for NodeRemotes {
     }
 
     async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
-        let access = self.access(&wanted.source.certificate).await?;
+        let access = self.access_to(wanted).await?;
         let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
         let mut download = download::Download::new(import, self.size_limit(), notify);
         download.files(&self.fetcher, &access, offer).await?;

@@ -122,7 +122,12 @@ impl Stores {
     async fn access(&self) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
-        Ok(ServerAccess { tls: self.fetcher.tls("").await?, allowed, proxies: Proxies::of(&view.config) })
+        Ok(ServerAccess {
+            tls: self.fetcher.tls("").await?,
+            allowed,
+            proxies: Proxies::of(&view.config),
+            policy: Default::default(),
+        })
     }
 }
 
