@@ -46,6 +46,11 @@ impl Api {
         })
     }
 
+    /// Returns the service, for work that no request starts.
+    pub fn service(&self) -> Arc<Service> {
+        Arc::clone(&self.service)
+    }
+
     /// Waits until operations and streams have ended. HttpCall after shutdown.
     pub async fn drained(&self) {
         self.tasks.spawner.drained().await;

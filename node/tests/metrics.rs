@@ -26,7 +26,10 @@ fn names_are_what_they_were() {
     let verified = Some(Verified { at: Timestamp(1), what: String::new(), failed: None });
     let backup_target = BackupTarget { verified, ..testing::backup_target("nas") };
     state.backup_targets.insert(backup_target.name.clone(), backup_target);
-    backups.notify(&state);
+    let mut volume = testing::volume("default", "mail");
+    volume.config = testing::map(&[("backups.target", "nas")]);
+    state.volumes.insert(volume.id, volume.clone());
+    backups.notify(&state, volume.owner);
     let instance = testing::instance("web");
     let ages = [(instance.id, Duration::from_secs(5))].into();
     state.instances.insert(instance.id, instance);
@@ -40,6 +43,7 @@ fn names_are_what_they_were() {
         "basalt_agent_step_failures_total",
         "basalt_agent_steps_total",
         "basalt_backup_failures_total",
+        "basalt_backup_last_success_timestamp_seconds",
         "basalt_backup_runs_total",
         "basalt_backup_stored_bytes_total",
         "basalt_backup_verified",

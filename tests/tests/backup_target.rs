@@ -255,6 +255,8 @@ fn a_trial_restore_boots_the_container() {
     run(node, &format!("backup key {}", keys.path().join("nas.key").display()));
     run(node, &format!("backup target create nas dir path={}", safe.display()));
     run(node, "launch busybox c1 -c backups.target=nas");
+    run(node, "storage volume create default data");
+    run(node, "storage volume attach default data c1 /srv");
     run(node, "backup run nas c1");
     let metric = || {
         let page = node.api().call("GET", "/1.0/metrics", &Value::Null).unwrap().bytes;
@@ -262,7 +264,9 @@ fn a_trial_restore_boots_the_container() {
         page.lines().find_map(|line| line.strip_prefix("basalt_backup_verified{target=\"nas\"} ")?.parse::<u8>().ok())
     };
     let reported = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
-    run(node, "backup verify nas");
+    let tried = run(node, "backup verify nas");
+    assert!(tried.contains("Backup c1/20") && tried.contains("with default/data"), "{tried}");
+    assert_eq!(run(node, "backup list nas --format csv").matches("m ago").count(), 2);
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(1);
 
@@ -275,4 +279,6 @@ fn a_trial_restore_boots_the_container() {
     assert!(refused(node, "backup verify nas").contains("damaged"));
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(0);
+    assert!(!run(node, "storage volume list default").contains("verify-"));
+    assert!(run(node, "backup list nas --format csv").contains("DAMAGED,default/data,never"));
 }

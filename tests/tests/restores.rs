@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, require, wait};
+use basalt_tests::{facility, image, require, wait};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tempfile::TempDir;
@@ -301,4 +301,123 @@ fn single_files_are_pulled_from_snapshots_and_backups() {
 fn single_files_are_pulled_on_zfs() {
     require!(facility::testbed().or_else(facility::zfs));
     single_files(Options { storage: "zfs".into(), ..Options::fake(1) });
+}
+
+/// Appends each number to the root disk, and then to the volume.
+const WRITER: &str = "setsid sh -c 'i=0; while :; do i=$((i+1)); echo $i >>/root/log; echo $i >>/srv/log; usleep 1000; done' \
+                      </dev/null >/dev/null 2>&1 & until [ -s /srv/log ]; do usleep 1000; done";
+
+/// Returns the number of records that a command prints. None may be missing.
+fn records(node: &Node, line: &str) -> usize {
+    let log = run(node, line);
+    assert!(log.lines().zip(1usize..).all(|(record, number)| record == number.to_string()), "{line}: {log}");
+    log.lines().count()
+}
+
+/// Checks that a root disk and a volume are from one moment, and returns the number of committed records.
+fn consistent(node: &Node, instance: &str, volume: &str) -> usize {
+    let begun = records(node, &format!("file pull {instance}/root/log -"));
+    let committed = records(node, &format!("storage volume file pull default {volume}/log -"));
+    assert!(committed > 0 && (committed..=committed + 1).contains(&begun), "{instance}: {begun}, {committed}");
+    committed
+}
+
+#[test]
+fn a_writing_container_is_saved_with_its_volume() {
+    require!(facility::containers());
+    let (bed, keys) = start(Options::real(1));
+    let (node, dir) = (&bed.nodes[0], bed.dir().display());
+    image::busybox(&bed.dir().join("busybox.tar.gz")).unwrap();
+    run(node, &format!("image import {dir}/busybox.tar.gz --alias busybox"));
+    run(node, "create busybox db -c backups.target=nas");
+    for (volume, options) in [("data", "path=/srv"), ("cache", "path=/cache backup=false")] {
+        run(node, &format!("storage volume create default {volume}"));
+        run(node, &format!("config device add db {volume} disk pool=default source={volume} {options}"));
+    }
+    run(node, &format!("config device add db host disk source={dir}/absent path=/host required=false"));
+    run(node, "start db");
+    node.basalt(&["exec", "db", "--", "sh", "-c", WRITER]).unwrap();
+    for text in [stderr(node, "backup run nas db", true), run(node, "info db")] {
+        assert!(text.contains("default/cache (backup=false)") && text.contains("device host: host path"), "{text}");
+        assert!(!text.contains("default/data"), "{text}");
+    }
+    run(node, "backup run nas db");
+    let listed = run(node, "backup list nas --format csv");
+    assert!(
+        listed.lines().count() == 2 && listed.contains(",default/data,") && listed.contains("m ago,never"),
+        "{listed}"
+    );
+
+    assert!(stderr(node, "backup restore nas db old", true).contains("restored as default/old-data"));
+    let saved = consistent(node, "old", "old-data");
+    assert_eq!(run(node, "config show old").matches("source:").count(), 1, "it shares no disk with the original");
+    run(node, "start old");
+    run(node, "exec old -- rm /srv/log");
+    run(node, "backup restore nas db alone --volume default/data");
+    assert_eq!(consistent(node, "old", "alone"), saved);
+
+    assert!(stderr(node, "snapshot create db s0", true).contains("default/data (--with-volumes includes it)"));
+    run(node, "snapshot create db s1 --with-volumes");
+    run(node, "copy db/s1 then");
+    run(node, "storage volume copy default/data/s1 default/then");
+    consistent(node, "then", "then");
+    run(node, &format!("export db {dir} --with-volumes --instance-only --compression none"));
+    run(node, &format!("import {dir}/db.tar imported"));
+    run(node, &format!("storage volume import default {dir}/db.data.data.tar imported"));
+    consistent(node, "imported", "imported");
+    run(node, "stop --force db");
+    assert!(consistent(node, "db", "data") > saved, "the original has continued");
+
+    let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
+    let other = Testbed::cluster(&Options { arguments, ..Options::fake(1) }).unwrap();
+    let new = &other.nodes[0];
+    run(new, &format!("backup target create nas dir path={dir}/safe"));
+    run(new, "backup restore nas db");
+    assert_eq!(consistent(new, "db", "data"), saved);
+
+    let all = node.api().get("/1.0/backup-targets/nas/backups?recursion=1").unwrap();
+    for backup in all.as_array().unwrap().iter().rev() {
+        run(node, &format!("backup delete nas {}", backup["id"].as_str().unwrap()));
+    }
+    let left = basalt_tests::host::run(&["find", &format!("{dir}/safe"), "-type", "f"]).unwrap();
+    assert_eq!(left.lines().count(), 1, "{left}");
+}
+
+/// The agent is killed when the first volume, the second volume and the instance appear.
+#[test]
+#[ignore = "make deep"]
+fn a_killed_restore_of_a_group_is_complete_or_absent() {
+    require!(facility::testbed());
+    let (bed, _keys) = start(Options::fake(1));
+    let (node, large) = (&bed.nodes[0], large_file(&bed));
+    run(node, "create db --empty -c backups.target=nas");
+    run(node, &format!("file push {large} db/large"));
+    for volume in ["a", "b"] {
+        run(node, &format!("storage volume create default {volume}"));
+        run(node, &format!("storage volume file push {large} default {volume}/large"));
+        run(node, &format!("storage volume attach default {volume} db /{volume}"));
+    }
+    run(node, "backup run nas db");
+    let (backups, timeout) = ("/1.0/backup-targets/nas/backups", Duration::from_secs(150));
+    let backup = node.api().get(backups).unwrap()[0].as_str().unwrap().to_owned();
+    let objects = |name: &str| -> anyhow::Result<usize> {
+        let all = [node.api().get("/1.0/storage-pools/default/volumes/custom")?, node.api().get("/1.0/instances")?];
+        Ok(all.iter().map(|urls| urls.to_string().matches(name).count()).sum())
+    };
+    for step in 1..=3 {
+        let name = format!("copy{step}");
+        node.api().call("POST", &backup, &serde_json::json!({"name": name})).unwrap();
+        wait::until_true("the restore has reached the step", timeout, || Ok(objects(&name)? >= step)).unwrap();
+        node.restart().unwrap();
+        let first = format!("/1.0/storage-pools/default/volumes/custom/{name}-a");
+        let is_settled = || match objects(&name)? {
+            3 => Ok(node.api().get(&first)?["config"]["volatile.restores"].is_null()),
+            count => Ok(count == 0),
+        };
+        wait::until_true("all or nothing is left", timeout, is_settled).unwrap();
+    }
+    run(node, "backup target set nas verify.schedule=@daily");
+    let is_verified = || Ok(node.api().get(&format!("{backups}?recursion=1"))?[0]["verified_at"].is_string());
+    wait::until_true("the scheduled trial has succeeded", timeout, is_verified).unwrap();
+    assert_eq!(objects("verify-").unwrap(), 0);
 }

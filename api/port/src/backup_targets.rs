@@ -6,7 +6,7 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::{BackupTargetName, Timestamp, VolumeId};
-use basalt_types::backup_file::Index;
+use basalt_types::backup_file::{AttachedVolume, Index};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
@@ -25,7 +25,7 @@ pub struct StoredSeries {
 }
 
 /// A backup in a target.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stored {
     /// Names it in its target.
     pub id: String,
@@ -34,6 +34,10 @@ pub struct Stored {
     pub size: u64,
     /// Whether it builds on another one.
     pub incremental: bool,
+    /// Whether a restore has found damage in it, or in a backup that it builds on.
+    pub damaged: bool,
+    /// The storage volumes in the backup of an instance. `size` and `damaged` include them.
+    pub volumes: Vec<AttachedVolume>,
 }
 
 /// A file in a backup.

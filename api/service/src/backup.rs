@@ -124,6 +124,7 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     };
     let pool = owner.pool(view).ok()?;
     let mut index = index::of(view, &owner, backup, &pool).0;
+    index.volumes = attached(view, backup.volume, backup.id)?;
     // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
         && let Some(member) = view.members.get(&found.owner)

@@ -7,6 +7,8 @@
 
 pub mod stored;
 pub mod verify;
+pub mod verify_schedule;
+mod volumes;
 
 use basalt_model::backup_target::{BackupTarget, BackupTargetKind, Series};
 use basalt_model::command::BackupTargetCommand;

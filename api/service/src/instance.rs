@@ -17,7 +17,7 @@ mod petname;
 pub mod rebuild;
 mod refresh;
 mod restore;
-mod shared_volumes;
+pub(crate) mod shared_volumes;
 mod size;
 pub mod snapshot;
 pub mod state;

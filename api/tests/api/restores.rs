@@ -66,7 +66,7 @@ async fn a_new_name_gets_no_volume_of_the_original() {
     let world = database().await;
     let client = world.client();
     let (stored, file) = (store(client, "", json!({"name": "db"})).await, export(client, "/1.0/instances/db").await);
-    let restored = client.post(&stored, json!({"name": "restored"})).await;
+    let restored = client.post(&stored, json!({"name": "restored", "instance_only": true})).await;
     let imported = upload(client, INSTANCES, &[("x-lxd-name", "imported")], Body::from(file)).await;
     for (name, answer) in [("restored", restored), ("imported", imported)] {
         let reported = warnings(&answer);
@@ -86,7 +86,7 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     let client = world.client();
     let stored = store(client, "", json!({"name": "db"})).await;
     client.done(client.post("/1.0/instances/db", json!({"name": "renamed"})).await).await;
-    client.done(client.post(&stored, json!({})).await).await;
+    client.done(client.post(&stored, json!({"instance_only": true})).await).await;
     assert_eq!(volumes(client, "db").await, [""; 0], "the original still has them");
 
     for name in ["db", "renamed"] {
@@ -94,7 +94,7 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     }
     let body = json!({"name": "web", "source": {"type": "none"}, "profiles": ["default", "logging"]});
     client.done(client.post(INSTANCES, body).await).await;
-    let answer = client.post(&stored, json!({})).await;
+    let answer = client.post(&stored, json!({"instance_only": true})).await;
     let reported = warnings(&answer);
     client.done(answer).await;
     assert_eq!(volumes(client, "db").await, ["pgdata", "logs"]);
@@ -114,27 +114,57 @@ async fn a_block_volume_in_use_does_not_prevent_a_restore() {
     client.done(client.post(INSTANCES, vm("vm")).await).await;
     let stored = store(client, "", json!({"name": "vm"})).await;
     let restore = async |name: &str| {
-        let answer = client.post(&stored, json!({"name": name})).await;
+        let answer = client.post(&stored, json!({"name": name, "instance_only": true})).await;
         assert!(warnings(&answer).contains("left out: device disk"), "{answer:?}");
         client.done(answer).await;
         assert_eq!(volumes(client, name).await, [""; 0]);
     };
     restore("vm-old").await;
+    client.done(client.post(&stored, json!({"name": "copy"})).await).await;
+    assert_eq!(volumes(client, "copy").await, ["copy-disk"]);
     client.done(client.delete("/1.0/instances/vm").await).await;
     client.done(client.post(INSTANCES, vm("successor")).await).await;
     restore("vm").await;
 }
 
 #[tokio::test]
-async fn a_trial_restore_gets_no_volume() {
+async fn a_trial_restore_gets_its_own_volumes() {
     let world = database().await;
     let client = world.client();
     store(client, "", json!({"name": "db"})).await;
     let begun = client.post(&format!("{NAS}/verify"), json!({})).await;
     let trial = || world.state().instances.values().find(|one| one.name.as_str() != "db").cloned();
     eventually("the trial has begun", async || trial().is_some()).await;
-    assert_eq!(volumes(client, trial().unwrap().name.as_str()).await, [""; 0]);
+    let name = trial().unwrap().name;
+    assert_eq!(volumes(client, name.as_str()).await, [format!("{name}-pgdata"), format!("{name}-logs")]);
     client.done(begun).await;
+    assert_eq!(world.state().volumes.len(), 2);
+}
+
+#[tokio::test]
+async fn a_restore_gets_its_own_volumes_or_leaves_nothing() {
+    let world = database().await;
+    let client = world.client();
+    let stored = store(client, "", json!({"name": "db"})).await;
+    client.post(&stored, json!({})).await.error(409);
+    client.post(VOLUMES, json!({"name": "old-logs"})).await.ok();
+    client.done(client.post(&stored, json!({"name": "old"})).await).await;
+    assert_eq!(volumes(client, "old").await, ["old-pgdata", "old-logs-2"]);
+
+    client.done(client.delete("/1.0/instances/db").await).await;
+    client.delete(&format!("{VOLUMES}/pgdata")).await.ok();
+    client.done(client.post(&stored, json!({})).await).await;
+    assert_eq!(volumes(client, "db").await, ["pgdata", "db-logs"]);
+    assert!(world.state().volumes.values().all(|volume| !volume.config.contains_key("volatile.restores")));
+
+    client.post(VOLUMES, json!({"name": "damaged"})).await.ok();
+    client.patch("/1.0/instances/db", json!({"devices": {"more": mount("damaged")}})).await.ok();
+    let stored = store(client, "", json!({"name": "db"})).await;
+    let count = || (world.state().instances.values().count(), world.state().volumes.len());
+    let before = count();
+    let failed = client.fails(client.post(&stored, json!({"name": "new"})).await).await;
+    assert!(failed.contains("storage volume new-damaged"), "{failed}");
+    assert_eq!(count(), before);
 }
 
 #[tokio::test]

@@ -125,7 +125,19 @@ async fn a_trial_says_whether_backups_are_good() {
     let damaged = all.iter().find(|one| one["name"] == "damaged").unwrap();
     let failed = client.fails(client.post(&verify, json!({"backup": damaged["id"]})).await).await;
     assert!(failed.contains("differs"), "{failed}");
-    assert_eq!(client.get(NAS).await.ok()["verified"]["error"], failed);
+    assert!(failed.starts_with("cannot restore damaged of 20"), "{failed}");
+    assert!(failed.ends_with(client.get(NAS).await.ok()["verified"]["error"].as_str().unwrap()));
+
+    // A scheduled trial of something else does not hide that failure.
+    let volume = json!({"name": "data", "config": {"backups.target": "nas"}});
+    client.post("/1.0/storage-pools/default/volumes/custom", volume).await.ok();
+    back_up(client, json!({"name": "data", "pool": "default"})).await;
+    client.patch(NAS, json!({"config": {"verify.schedule": "@weekly"}})).await.ok();
+    basalt_service::backup_target::verify_schedule::run_due(&world.nodes[0].api.service()).await;
+    let verified: Vec<bool> = stored(client).await.iter().map(|one| one["verified_at"].is_string()).collect();
+    assert_eq!(verified, [true, false, true]);
+    let state = world.state();
+    assert_eq!(state.failed_trials(state.backup_targets.values().next().unwrap()).len(), 1);
     eventually("there is a warning", async || {
         let warnings = client.get("/1.0/warnings?recursion=1").await.ok();
         warnings.as_array().unwrap().iter().any(|one| one["entity_url"] == NAS)

@@ -35,7 +35,13 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
         let backup = view.backups.get(&(volume, id)).filter(|backup| backup.is_ready())?;
         let failed = backup_target.as_str().starts_with("crowded").then(|| "no space".to_owned());
         if failed.is_none() {
-            let index = basalt_service::backup::describe(view, backup).unwrap();
+            let mut index = basalt_service::backup::describe(view, backup).unwrap();
+            // The id of an attached volume is its whole file.
+            for (part, listed) in view.group_volumes(volume, id).iter().zip(&mut index.volumes) {
+                let described = basalt_service::backup::describe(view, view.backups.get(&part.key()).unwrap()).unwrap();
+                let end = if listed.name.starts_with("damaged") { "" } else { "\n" };
+                listed.id = format!("{}\n{end}", serde_json::to_string(&described).unwrap());
+            }
             store(&mut held, (volume, backup_target.clone()), index, id.to_string());
         }
         Some(Command::BackupTarget(BackupTargetCommand::End {
@@ -51,7 +57,7 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
 }
 
 fn store(held: &mut Held, key: (VolumeId, BackupTargetName), index: Index, id: String) {
-    let new = Stored { id, created_at: basalt_port::clock::now(), size: 1, incremental: false };
+    let new = Stored { id, created_at: basalt_port::clock::now(), size: 1, ..Stored::default() };
     match held.iter_mut().find(|(known, _)| *known == key) {
         None => held.push((key.clone(), StoredSeries { id: key.0, index, backups: vec![new] })),
         Some((_, series)) if series.backups.iter().any(|backup| backup.id == new.id) => {}
@@ -88,6 +94,9 @@ impl BackupTargets for FakeBackupTargets {
         id: &str,
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
+        if id.starts_with('{') {
+            return self.files.open(Box::new(std::io::Cursor::new(id.as_bytes().to_vec()))).await;
+        }
         let all = self.list(backup_target).await?;
         let found = all.iter().find(|series| series.backups.iter().any(|backup| backup.id == id));
         let index = &found.ok_or_else(|| PortError::NotFound("Backup".into()))?.index;

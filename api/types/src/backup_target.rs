@@ -96,6 +96,9 @@ pub struct StoredBackup {
     pub size: u64,
     /// Whether it builds on another backup.
     pub incremental: bool,
+    /// Whether a restore has found damage in it, or in a backup that it builds on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
     /// The storage volumes in the backup of an instance. `size` includes them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<AttachedVolume>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_backup::browse::{Browser, Mount};
-use basalt_backup::repository::{Repository, Saved};
+use basalt_backup::repository::{Repository, Saved, belongs_to, is_volume_series};
 use basalt_backup::targets::BackupTargets;
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId, backup_target as model};
 use basalt_pools::Pools;
@@ -20,7 +20,7 @@ use basalt_step::StepError;
 use basalt_step::port_error::{of_kind, refused};
 use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_types::backup_file::Index;
+use basalt_types::backup_file::{AttachedVolume, Index};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::growth;
@@ -90,13 +90,35 @@ async fn look(backup_target: &Repository, series: VolumeId) -> Result<Option<Sto
             }
         }
     }
+    let damaged = backup_target.damaged(series, &all).await?;
     let backups = all.iter().map(|saved| Stored {
         id: id(series, saved.guid),
         created_at: saved.at,
         size: saved.bytes,
         incremental: saved.base.is_some(),
+        damaged: damaged.contains(&saved.guid),
+        volumes: Vec::new(),
     });
     Ok(Some(StoredSeries { id: series, index: found, backups: backups.collect() }))
+}
+
+/// Adds the backups of attached volumes to those of their instances, and drops any that belong to none.
+fn grouped(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
+    let (volumes, mut roots): (Vec<_>, Vec<_>) = all.partition(|series| is_volume_series(series.id));
+    for StoredSeries { id, index, backups } in volumes {
+        let Some(root) = roots.iter_mut().find(|root| belongs_to(id, root.id)) else { continue };
+        for part in backups {
+            let guid = part.id.rsplit('.').next();
+            let Some(backup) = root.backups.iter_mut().find(|backup| backup.id.rsplit('.').next() == guid) else {
+                continue;
+            };
+            backup.size += part.size;
+            backup.damaged |= part.damaged;
+            let (pool, name) = (index.pool.clone(), index.name.clone());
+            backup.volumes.push(AttachedVolume { id: part.id, pool, name, devices: Vec::new() });
+        }
+    }
+    roots
 }
 
 #[async_trait]
@@ -110,7 +132,7 @@ impl Port for NodeBackupTargets {
         let all = backup_target.series().await.map_err(reported)?;
         let found = stream::iter(all).map(|series| look(&backup_target, series)).buffered(AT_ONCE);
         let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(reported)?;
-        Ok(found.into_iter().flatten().collect())
+        Ok(grouped(found.into_iter().flatten()))
     }
 
     async fn open(
@@ -140,7 +162,17 @@ impl Port for NodeBackupTargets {
 
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-        backup_target.remove(series, saved.guid).await.map_err(reported)
+        if is_volume_series(series) {
+            return Err(PortError::Conflict(
+                "this volume is part of the backup of an instance: delete that one".into(),
+            ));
+        }
+        backup_target.remove(series, saved.guid).await.map_err(reported)?;
+        let view = self.backup_targets.cluster.view();
+        let running: Vec<Guid> = view.series.values().filter_map(|known| known.current.map(Guid::from)).collect();
+        // Ids begin with the time. Older orphans may have been kept as bases of this backup.
+        let is_over = |guid: Guid| guid <= saved.guid && !running.contains(&guid);
+        backup_target.remove_orphans(|found| belongs_to(found, series), is_over).await.map_err(reported)
     }
 }
 

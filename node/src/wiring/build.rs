@@ -110,6 +110,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         cluster_listen: config.cluster_listen,
     };
     let api = Api::new(tasks.clone(), ports, peers.clone(), registry.clone());
+    tasks.spawner.spawn("trial restores", basalt_service::backup_target::verify_schedule::run(api.service()));
     let recovery = recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor);
     let services = member::Services {
         cluster,

@@ -183,6 +183,17 @@ impl ClusterState {
         self.series_of(volume).any(|(_, series)| series.current == Some(id))
     }
 
+    /// Returns the instances and storage volumes of a member whose `backups.target` names this target.
+    pub fn backup_sources(&self, node: NodeId, target: &BackupTargetName) -> Vec<VolumeId> {
+        let (key, target) = (&tables::instance::BACKUPS_TARGET, Some(target.as_str()));
+        let instances = self.concerning(node).filter(|found| {
+            let is_here = found.placement.owner().is_some_and(|(owner, _)| owner == node);
+            is_here && self.config_value(&found.project, &found.spec, key.name()) == target
+        });
+        let volumes = self.volumes.values().filter(|found| found.owner == node && key.text(&found.config) == target);
+        instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id)).collect()
+    }
+
     /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.
     pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
         let series = self.series.iter().filter(|((_, of), _)| *of == target.name);

@@ -31,7 +31,9 @@ impl ClusterState {
 fn takes<'a>(state: &'a ClusterState, command: &Command) -> Option<&'a ProjectName> {
     match command {
         Command::Snapshot(
-            SnapshotCommand::Create { instance, .. } | SnapshotCommand::CreateWithMemory { instance, .. },
+            SnapshotCommand::Create { instance, .. }
+            | SnapshotCommand::CreateWithMemory { instance, .. }
+            | SnapshotCommand::CreateWithVolumes { instance, .. },
         ) => state.owning_project((*instance).into()),
         Command::Volume(VolumeCommand::AddSnapshot(snapshot)) => state.owning_project(snapshot.volume),
         _ => None,

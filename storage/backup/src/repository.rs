@@ -29,6 +29,7 @@
 mod chain;
 mod damage;
 mod files;
+mod group;
 mod key;
 mod manifest;
 mod parts;
@@ -44,6 +45,7 @@ use basalt_storage::{Error, ErrorKind, Guid};
 use crate::store::{ObjectStore, WHAT};
 use chain::expired;
 pub use files::SavedFiles;
+pub use group::{belongs_to, is_volume_series, volume_series};
 pub use key::Key;
 pub use manifest::{Manifest, Saved};
 pub use save::{Draft, Source};
@@ -171,7 +173,7 @@ impl Repository {
     /// Removes the backups that retention no longer keeps.
     pub async fn prune(&self, series: VolumeId, keep: Keep, now: Timestamp) -> Result<(), Error> {
         let all = self.saved(series).await?;
-        let damaged = self.damaged(series, &all).await?;
+        let damaged = self.damaged_groups(series, &all).await?;
         for saved in expired(&all, &damaged, keep, now) {
             self.discard(series, saved).await?;
         }

@@ -20,7 +20,7 @@ use basalt_model::backup::Backup;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::snapshot::Stage;
 use basalt_model::{
-    BackupTargetName, Cluster, Command, InstanceId, NodeId, PoolName, ProposeError, SnapshotId, StateView, Timestamp,
+    BackupTargetName, Cluster, Command, InstanceId, NodeId, ProposeError, Rejected, SnapshotId, StateView, Timestamp,
     VolumeId,
 };
 use basalt_pools::Pools;
@@ -32,9 +32,9 @@ use basalt_types::backup_file::Index;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use crate::leftovers::leftovers;
+use crate::leftovers::{interrupted_restores, leftovers};
 use crate::metrics::BackupMetrics;
-use crate::repository::{Repository, Saved, Source};
+use crate::repository::{Repository, Saved, Source, belongs_to, volume_series};
 use crate::targets::BackupTargets;
 
 /// Number of backups that are sent at the same time.
@@ -65,16 +65,19 @@ struct PendingBackup<'a> {
     /// Names it in the target.
     series: VolumeId,
     backup: &'a Backup,
-    pool: PoolName,
+    /// Those of the instance's storage volumes, from the same moment.
+    volumes: Vec<&'a Backup>,
 }
 
 impl<'a> PendingBackup<'a> {
     /// Returns the backup, unless the run is over, or its snapshot is not here any more.
     fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
-        let backup = view.backups.get(&(key.0, id)).filter(|backup| backup.is_ready())?;
-        let pool = view.pool_of(key.0).filter(|_| owner(view, key.0) == Some(me))?;
-        Some(PendingBackup { series, backup, pool })
+        let ready = |key: (VolumeId, SnapshotId)| {
+            view.backups.get(&key).filter(|backup| backup.is_ready() && owner(view, key.0) == Some(me))
+        };
+        let volumes = view.group_volumes(key.0, id).iter().map(|part| ready(part.key())).collect::<Option<_>>()?;
+        Some(PendingBackup { series, backup: ready((key.0, id))?, volumes })
     }
 }
 
@@ -83,16 +86,19 @@ impl Sender {
     pub async fn run(self, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = self.work() => {}
+            _ = futures_util::future::join(self.clean_up(), self.work()) => {}
         }
     }
 
     async fn work(&self) {
-        self.clean_up().await;
+        // After a restart, the local view may still show runs that have ended.
+        while self.cluster.linearizable().await.is_err() {
+            tokio::time::sleep(PAUSE).await;
+        }
         let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             let view = self.cluster.view();
-            self.metrics.notify(&view);
+            self.metrics.notify(&view, self.cluster.standing().me);
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
                 if busy.len() < AT_ONCE && busy.insert(key.clone()) {
                     runs.push(self.finish(key, id, snapshot).boxed());
@@ -112,7 +118,7 @@ impl Sender {
         }
     }
 
-    /// Deletes what this member tried backups with before it was restarted.
+    /// Deletes what remains of the restores and trial restores that a restart of this member has interrupted.
     async fn clean_up(&self) {
         let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
         loop {
@@ -121,8 +127,11 @@ impl Sender {
                 let is_left =
                     |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.since;
                 let mut is_done = true;
-                for command in leftovers(&view, is_left, self.clock.now()) {
+                let now = self.clock.now();
+                for command in [leftovers(&view, is_left, now), interrupted_restores(&view, is_left, now)].concat() {
                     match self.cluster.propose(command).await {
+                        // A volume is in use until its instance is gone.
+                        Err(ProposeError::Rejected(Rejected::Busy(_))) => is_done = false,
                         Ok(_) | Err(ProposeError::Rejected(_)) => {}
                         Err(_) => is_done = false,
                     }
@@ -142,6 +151,8 @@ impl Sender {
             Err(why) => Err(why),
         };
         self.metrics.runs.inc();
+        let mut volumes = vec![key.0];
+        volumes.extend(self.cluster.view().group_volumes(key.0, id).iter().map(|part| part.volume));
         let failed = outcome.err();
         if let Some(why) = &failed {
             self.metrics.failures.inc();
@@ -158,7 +169,9 @@ impl Sender {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         if failed.is_none() {
-            checksums::keep(&self.pools, &self.cluster.view(), key.0).await;
+            for volume in volumes {
+                checksums::keep(&self.pools, &self.cluster.view(), volume).await;
+            }
         }
         key
     }
@@ -181,14 +194,33 @@ impl Sender {
     async fn send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
         let backup_target = self.backup_targets.open(&key.1).await?;
         let view = self.cluster.view();
-        let source = self.source(&view, key, id).await?;
+        let (source, volumes) = self.sources(&view, key, id).await?;
         // Also before the backup, which may need the space.
-        if let Err(error) = self.prune(&view, &backup_target, key).await {
+        if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
         }
+        let sent = self.store(&backup_target, (key, id), &source, &volumes).await;
+        // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
+        if !volumes.is_empty() && sent.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
+            let removed =
+                backup_target.remove_orphans(|found| belongs_to(found, source.series), |guid| guid == source.guid);
+            if let Err(error) = removed.await {
+                tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove the volumes of a failed backup");
+            }
+        }
+        sent
+    }
+
+    async fn store(
+        &self,
+        backup_target: &Repository,
+        (key, id): (&Key, SnapshotId),
+        source: &Source,
+        volumes: &[Source],
+    ) -> Result<(), Error> {
         let progress = Progress::new();
         let draft = tokio::select! {
-                    draft = backup_target.save(&source, &progress) => draft?,
+                    draft = backup_target.save_group(source, volumes, &progress) => draft?,
                     () = self.given_up(key, id) => {
         backup_target.remove_incomplete(source.series, source.guid).await;
         return Err(over(key));
@@ -205,32 +237,45 @@ impl Sender {
             backup_target.abandon(draft).await?;
             return Err(over(key));
         }
-        let saved = backup_target.complete(draft).await?;
+        let saved = backup_target.complete_group(draft, volumes).await?;
         self.metrics.bytes.inc_by(saved.bytes);
-        if let Err(error) = self.tidy(&fresh, &backup_target, key, &saved).await {
+        if let Err(error) = self.tidy(&fresh, backup_target, key, &saved).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
         }
         Ok(())
     }
 
-    /// Opens the snapshot of a backup.
-    async fn source(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<Source, Error> {
+    /// Opens the snapshot of a backup, and those of its storage volumes.
+    async fn sources(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<(Source, Vec<Source>), Error> {
         let wanted = PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
-        let failed = |step: &str, source| Error::Host { place: format!("volume {}", key.0), step: step.into(), source };
-        let store = self.pools.get(&wanted.pool).map_err(|why| failed("open its pool", why.into()))?;
-        let subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
+        let (guid, mut volumes) = (Guid::from(id), Vec::new());
+        let mut subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
+        for (backup, listed) in wanted.volumes.iter().zip(&mut subject.volumes) {
+            let series = volume_series(wanted.series, backup.volume);
+            listed.id = format!("{series}.{guid}");
+            let subject = (self.describe)(view, backup).ok_or_else(|| over(key))?;
+            volumes.push(self.source(view, backup, (series, guid), subject).await?);
+        }
+        Ok((self.source(view, wanted.backup, (wanted.series, guid), subject).await?, volumes))
+    }
+
+    async fn source(
+        &self,
+        view: &StateView,
+        backup: &Backup,
+        (series, guid): (VolumeId, Guid),
+        subject: Index,
+    ) -> Result<Source, Error> {
+        let volume = backup.volume;
+        let failed = |step: &str, source| Error::Host { place: format!("volume {volume}"), step: step.into(), source };
+        let pool = view.pool_of(volume).ok_or_else(|| Error::not_found(format!("the pool of volume {volume}")))?;
+        let store = self.pools.get(&pool).map_err(|why| failed("open its pool", why.into()))?;
         let subject = serde_json::to_value(subject).map_err(|error| failed("describe it", error.into()))?;
         // Held only meanwhile: a backup may take hours, in which the volume can be changed, and deleted. Then it is given up.
-        let held = self.pools.lock(key.0).read().await;
-        let tree = store.snapshots.view(key.0, Point::Snapshot(id)).await?;
+        let held = self.pools.lock(volume).read().await;
+        let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
         drop(held);
-        Ok(Source {
-            series: wanted.series,
-            guid: Guid::from(id),
-            at: wanted.backup.created_at,
-            state: State { view: Arc::new(tree), live: false },
-            subject,
-        })
+        Ok(Source { series, guid, at: backup.created_at, state: State { view: Arc::new(tree), live: false }, subject })
     }
 
     /// Waits until a backup is not wanted any more, or has to be sent by another member.
@@ -242,20 +287,23 @@ impl Sender {
         }
     }
 
-    async fn prune(&self, view: &StateView, backup_target: &Repository, key: &Key) -> Result<(), Error> {
+    async fn prune(&self, view: &StateView, backup_target: &Repository, key: &Key, current: Guid) -> Result<(), Error> {
         let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) else {
             return Ok(());
         };
-        backup_target.prune(series.id, target.keep(), self.clock.now()).await
+        backup_target.prune(series.id, target.keep(), self.clock.now()).await?;
+        backup_target.remove_orphans(|found| belongs_to(found, series.id), |guid| guid != current).await
     }
 
     /// Removes backups that are no longer retained and, with each full backup, the leftovers of deleted volumes.
     async fn tidy(&self, view: &StateView, backup_target: &Repository, key: &Key, saved: &Saved) -> Result<(), Error> {
-        self.prune(view, backup_target, key).await?;
+        self.prune(view, backup_target, key, saved.guid).await?;
         match saved.base {
             Some(_) => Ok(()),
             None => {
-                let is_over = |series: VolumeId| !view.series.values().any(|known| known.id == series);
+                let is_over = |series: VolumeId| {
+                    !view.series.values().any(|known| known.id == series || belongs_to(series, known.id))
+                };
                 backup_target.tidy(self.clock.now(), is_over).await
             }
         }
@@ -291,6 +339,7 @@ fn owner(view: &StateView, volume: VolumeId) -> Option<NodeId> {
 }
 
 fn over(key: &Key) -> Error {
-    let why = "was moved, replaced or deleted, or its backup target was, before the backup completed";
+    let why =
+        "was moved, replaced or deleted, or an attached volume or its backup target was, before the backup completed";
     Error::Invalid { what: format!("volume {}", key.0), why: why.into() }
 }

@@ -36,6 +36,7 @@ well:
   basalt_backup_verified{target="nas"}: 1
   # Time begins at 0.
   basalt_backup_verified_timestamp_seconds{target="nas"}: -604800
+  basalt_backup_last_success_timestamp_seconds{name="web", project="default", target="nas"}: [-86400, null, null]
   basalt_standby_age_seconds{name="web", project="default"}: [null, 50, null]
   basalt_failover_takeovers_total: 1
   basalt_migration_downtime_seconds_count: 1
@@ -105,6 +106,9 @@ ill:
       basalt_storage_pool_growth_bytes_per_second{pool="default"}: [0, 1000, 0]
   BasaltBackupFailed:
     series: {basalt_backup_failures_total: [0, 0+0x9 1+0x35, 0]}
+  BasaltBackupOld:
+    series:
+      basalt_backup_last_success_timestamp_seconds{name="web", project="default", target="nas"}: [-259200, null, null]
   BasaltTrialRestoreFailed:
     series:
       basalt_backup_verified{target="nas"}: 0

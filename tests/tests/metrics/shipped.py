@@ -15,10 +15,10 @@ CASES = yaml.safe_load((HERE / "cases.yml").read_text())
 
 # Metrics that a healthy cluster may lack, each with the file that defines it and its name there.
 OPTIONAL = {
-    # Only with a standby copy, or after a trial restore.
+    # Only with a standby copy or a backup target, or after a trial restore.
     **{
         f"basalt_{name}": ("node/tests/metrics.rs", f"basalt_{name}")
-        for name in ["standby_age_seconds", "backup_verified", "backup_verified_timestamp_seconds"]
+        for name in ["standby_age_seconds", "backup_last_success_timestamp_seconds", "backup_verified", "backup_verified_timestamp_seconds"]
     },
     # Only where the kernel counts accesses to disks, or for disks with a size.
     **{

@@ -139,6 +139,13 @@ groups:
         annotations:
           summary: A backup on {{ $labels.member }} has failed.
 
+      - alert: BasaltBackupOld
+        expr: time() - basalt_backup_last_success_timestamp_seconds{job="basalt"} > 2 * 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: There has been no backup of {{ $labels.name }} ({{ $labels.project }}) to {{ $labels.target }} for {{ $value | humanizeDuration }}.
+
       - alert: BasaltTrialRestoreFailed
         expr: min by (target) (basalt_backup_verified{job="basalt"}) == 0
         for: 5m

@@ -4,6 +4,7 @@ mod file;
 mod names;
 mod target;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,8 +12,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use basalt_client::Client;
-use basalt_types::backup_target::{RestorePost, RunPost, VerifyPost};
+use basalt_types::backup_target::{RestorePost, RunPost, StoredBackup, VerifyPost};
 use clap::Subcommand;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use self::names::Names;
 use crate::context::Context;
@@ -64,7 +67,7 @@ pub(crate) enum Command {
     /// Create an instance or a volume from a backup
     ///
     /// It is created in the current project. References to objects that this cluster does not have, such as a network, are omitted with a
-    /// warning. So are the storage volumes of an instance that gets a new name, or whose original still exists. After the loss
+    /// warning. The storage volumes in an instance's backup become new volumes; existing ones are never changed. After the loss
     /// of a whole cluster, create a new one, give it the key, and create the target again: the backups are still there.
     Restore {
         #[arg(value_name = "TARGET")]
@@ -73,6 +76,12 @@ pub(crate) enum Command {
         name: String,
         /// [default: the original name]
         new_name: Option<String>,
+        /// Restore the instance without its storage volumes
+        #[arg(long)]
+        instance_only: bool,
+        /// Restore only this storage volume from the backup of an instance
+        #[arg(long, value_name = "POOL/VOLUME", conflicts_with = "instance_only")]
+        volume: Option<String>,
         /// Storage pool [default: the pool of the same name, or the default profile's pool]
         #[arg(short, long, value_name = "POOL")]
         storage: Option<String>,
@@ -82,9 +91,9 @@ pub(crate) enum Command {
     },
     /// Verify a backup by restoring it to a temporary instance, which is started and then deleted
     ///
-    /// The content is compared with what was saved. The instance gets no network and no other disks, so it is isolated. If
+    /// The content is compared with what was saved. The instance gets copies of its volumes, but no network or other disks. If
     /// anything fails, a warning says so until a later trial succeeds; the metric basalt_backup_verified has the result, too.
-    /// Run this from cron, for example each night: without a name, an instance or volume is picked at random.
+    /// Without a name, an instance or volume is picked at random. The key verify.schedule of a target verifies all regularly.
     Verify {
         #[arg(value_name = "TARGET")]
         backup_target: String,
@@ -128,19 +137,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
         Command::List { backup_target, name, output } => list(&context.client()?, &backup_target, name, output).await,
-        Command::Restore { backup_target, name, new_name, storage, target } => {
+        Command::Restore { backup_target, name, new_name, instance_only, volume, storage, target } => {
             let client = context.client()?.at(target.as_deref());
             let all = client.stored_backups(&backup_target).await?;
             let names = Names::of(&all);
             let found = names.newest(&name, client.project())?;
-            let wanted = RestorePost {
-                instance_only: false,
-                name: new_name.unwrap_or_default(),
-                pool: storage.unwrap_or_default(),
-            };
-            let begun = client.restore_stored(&backup_target, &found.id, &wanted).await?;
+            let wanted =
+                RestorePost { instance_only, name: new_name.unwrap_or_default(), pool: storage.unwrap_or_default() };
+            let (id, old_name) = part(found, volume.as_deref())?;
+            let begun = client.restore_stored(&backup_target, id, &wanted).await?;
             context.follow(&client, &begun, "Restoring").await?;
-            let made = if wanted.name.is_empty() { &found.name } else { &wanted.name };
+            let made = if wanted.name.is_empty() { old_name } else { &wanted.name };
             context.say(format!("Created {made} from {}", names.label(found)))
         }
         Command::Verify { backup_target, name, storage, target } => {
@@ -151,8 +158,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 wanted.backup = Names::of(&all).newest(&name, client.project())?.id.clone();
             }
             let begun = client.verify_stored(&backup_target, &wanted).await?;
-            context.follow(&client, &begun, "Verifying").await?;
-            context.say("The backup can be restored")
+            let ended = context.follow(&client, &begun, "Verifying").await?;
+            let id = ended.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
+            let all = client.stored_backups(&backup_target).await?;
+            let Some(tried) = all.iter().find(|backup| Some(backup.id.as_str()) == id) else {
+                return context.say("The backup can be restored");
+            };
+            let with = if tried.volumes.is_empty() { "" } else { ", with " };
+            context.say(format!("Backup {} can be restored{with}{}", Names::of(&all).label(tried), volumes(tried)))
         }
         Command::Delete { backup_target, backups } => {
             let client = context.client()?;
@@ -165,6 +178,29 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             }
             Ok(())
         }
+    }
+}
+
+/// Returns the id and the name of a backup, or of one of the volumes in it.
+fn part<'a>(backup: &'a StoredBackup, volume: Option<&str>) -> Result<(&'a String, &'a String)> {
+    let Some(wanted) = volume else { return Ok((&backup.id, &backup.name)) };
+    let found = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == wanted);
+    let found = found.with_context(|| format!("the backup has no volume {wanted}: see `basalt backup list`"))?;
+    Ok((&found.id, &found.name))
+}
+
+fn volumes(backup: &StoredBackup) -> String {
+    let names: Vec<String> = backup.volumes.iter().map(|volume| format!("{}/{}", volume.pool, volume.name)).collect();
+    names.join(" ")
+}
+
+/// How long ago a time of the API was.
+fn age(at: &str, now: OffsetDateTime) -> String {
+    match OffsetDateTime::parse(at, &Rfc3339).map(|at| (now - at).whole_minutes().max(0)) {
+        Ok(minutes @ ..120) => format!("{minutes}m ago"),
+        Ok(minutes @ 120..2880) => format!("{}h ago", minutes / 60),
+        Ok(minutes) => format!("{}d ago", minutes / 1440),
+        Err(_) => "never".into(),
     }
 }
 
@@ -195,12 +231,40 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
     let mut all = stored.clone();
     all.retain(|backup| name.as_ref().is_none_or(|name| names::is_of(backup, name)));
     output.list(&all, || {
-        let mut table = Table::new(["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT"]);
+        let mut table = Table::new([
+            "BACKUP",
+            "PROJECT",
+            "TYPE",
+            "CREATED AT",
+            "SIZE",
+            "CONTENT",
+            "VOLUMES",
+            "LAST GOOD",
+            "VERIFIED",
+        ]);
+        // The list is oldest first, so the last entry of each series remains.
+        let newest: BTreeMap<_, _> = all.iter().map(|backup| (&backup.series, &backup.id)).collect();
+        let good = all.iter().filter(|backup| !backup.damaged);
+        let good: BTreeMap<_, _> = good.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
         for backup in &all {
-            let content = String::from(if backup.incremental { "CHANGES" } else { "WHOLE" });
+            let content = if backup.incremental { "CHANGES" } else { "WHOLE" };
+            let content = String::from(if backup.damaged { "DAMAGED" } else { content });
+            let is_newest = newest.get(&backup.series) == Some(&&backup.id);
+            let [good, verified] = [good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
+                .map(|at| if is_newest { age(at, OffsetDateTime::now_utc()) } else { String::new() });
             let (at, size) = (output::time(&backup.created_at), output::bytes(backup.size));
             let kind = backup.kind.to_uppercase();
-            table.row([&names.label(backup), &backup.project, &kind, &at, &size, &content]);
+            table.row([
+                &names.label(backup),
+                &backup.project,
+                &kind,
+                &at,
+                &size,
+                &content,
+                &volumes(backup),
+                &good,
+                &verified,
+            ]);
         }
         table
     })

@@ -136,7 +136,11 @@ impl Content {
         let Ok(bytes) = raised.try_recv() else { return Ok(()) };
         match size::raise(call, id.volume(), bytes).await {
             // The response may have been sent long ago.
-            Ok(warning) => handle.metadata("warnings", json!([warning])),
+            Ok(warning) => {
+                // One operation may restore several volumes.
+                let earlier = handle.snapshot().metadata.and_then(|all| all.get("warnings")?.as_array().cloned());
+                handle.metadata("warnings", earlier.into_iter().flatten().chain([json!(warning)]).collect());
+            }
             Err(error) => {
                 wait::backup::discard(tasks, id.volume()).await;
                 return Err(error);

@@ -1,23 +1,27 @@
 //! Backups in a target: made now, listed, restored, and removed.
 
 use basalt_model::command::BackupTargetCommand;
-use basalt_model::{Command, SnapshotId, StateView, Timestamp, VolumeId};
+use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
 use basalt_port::backup_targets::{Stored, StoredSeries};
+use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;
 
+use super::volumes::NewVolumes;
 use super::{ROOT, find, url};
+use crate::backup::reported;
+use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::instance::import::{self, owner};
-use crate::instance::new_instance;
+use crate::instance::{new_instance, shared_volumes};
 use crate::operation::New;
 use crate::outcome::{self, Listed, Outcome};
 use crate::volume::find::named;
 use crate::volume::import::checked;
-use crate::{volume_resource, wait};
+use crate::{instance_resource, saved_disks, volume_resource, wait};
 
 /// Returns the member that has the storage volume of a series, or else had it at its last backup. Empty for an instance, and if
 /// the backup does not say.
@@ -30,7 +34,7 @@ fn location(view: &StateView, series: &StoredSeries) -> String {
 }
 
 /// Returns the backups with their times.
-fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
+fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
     let Index { name, pool, kind, config, .. } = &series.index;
     let project = match (&config.container, &config.volume) {
         (Some(instance), _) => instance.project.as_str(),
@@ -38,6 +42,8 @@ fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::Stored
         (None, None) => "",
     };
     let location = location(view, series);
+    let known = view.series.iter().find(|((_, of), known)| of == target && known.id == series.id);
+    let verified_at = known.and_then(|(_, known)| known.verified_at).map(clock::text).unwrap_or_default();
     let shown = |backup: &Stored| wire::StoredBackup {
         id: backup.id.clone(),
         series: series.id.to_string(),
@@ -49,8 +55,9 @@ fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::Stored
         created_at: clock::text(backup.created_at),
         size: backup.size,
         incremental: backup.incremental,
-        volumes: Vec::new(),
-        verified_at: String::new(),
+        damaged: backup.damaged,
+        volumes: backup.volumes.clone(),
+        verified_at: verified_at.clone(),
     };
     series.backups.iter().map(|backup| (backup.created_at, shown(backup))).collect()
 }
@@ -59,7 +66,7 @@ pub async fn list(call: Call, name: String) -> Listed<wire::StoredBackup> {
     let backup_target = find(&call, &name)?;
     let all = call.ports.backup_targets.list(&backup_target.name).await?;
     let mut all: Vec<(Timestamp, wire::StoredBackup)> =
-        all.iter().flat_map(|series| show(&call.view, series)).collect();
+        all.iter().flat_map(|series| show(&call.view, &backup_target.name, series)).collect();
     all.sort_by_key(|(created_at, _)| *created_at);
     Ok(all.into_iter().map(|(_, shown)| (format!("{ROOT}/{name}/backups/{}", shown.id), shown)).collect())
 }
@@ -94,10 +101,13 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
         resources: vec![("backup_targets", url(&backup_target)), ("sources", source)],
         ..New::default()
     };
-    call.start(new, |call, _| async move {
+    let instance = call.view.instances.get(&InstanceId(volume.0));
+    let left_out = instance.map(|instance| saved_disks::left_out(&call.view, instance, true)).unwrap_or_default();
+    let started = call.start(new, |call, _| async move {
         wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
-    })
+    });
+    outcome::warned(started, reported(left_out))
 }
 
 /// The member that handles the request owns what is restored.
@@ -107,16 +117,51 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     let target = new_instance::target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.on(owner)?;
-    let wire::RestorePost { name, pool, .. } = body;
+    let wire::RestorePost { name, pool, instance_only } = body;
     let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
-    let is_instance = file.index().config.container.is_some();
-    let (restore, warnings) = if is_instance {
-        import::checked(&call, import::ImportOptions { project, target, name, pool }, file)?
-    } else {
-        let pool = import::pool(&call.view, &project, &pool, file.index())?;
-        checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?
-    };
+    let mut index = file.index().clone();
+    if index.config.container.is_some() {
+        if instance_only {
+            index.volumes.clear();
+        }
+        let wanted = import::ImportOptions { project, target, name, pool };
+        let volumes = NewVolumes::plan(&call, (&backup_target.name, false), &wanted, index).await?;
+        return Box::pin(restore_instance(call, wanted, file, volumes)).await;
+    }
+    let pool = import::pool(&call.view, &project, &pool, &index)?;
+    let (restore, warnings) = checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?;
     outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
+}
+
+async fn restore_instance(
+    call: Call,
+    wanted: import::ImportOptions,
+    file: Box<dyn BackupFile>,
+    mut planned: NewVolumes,
+) -> Outcome {
+    let is_second = import::is_second(&call.view, &wanted, &planned.index);
+    let own: Vec<String> = planned.index.volumes.iter().flat_map(|volume| volume.devices.clone()).collect();
+    let (mut instance, snapshots, mut warnings) = import::separated(&planned.preview, wanted, &planned.index, &own)?;
+    if is_second {
+        warnings.extend(reported(shared_volumes::detach_host_paths(&call.view, &mut instance)));
+    }
+    if planned.volumes.is_empty() {
+        let restore = Restore { record: Record::Instance(Box::new(instance), snapshots), file };
+        return outcome::warned(outcome::started(&restore.start(call, None).await?), warnings);
+    }
+    planned.check(&instance)?;
+    warnings.append(&mut planned.warnings);
+    let new = instance_resource::operation(&instance.name, &instance.project);
+    let started = call.start(new, |call, handle| async move {
+        let restored = planned.restore((instance.clone(), file), &call, &handle).await?;
+        let view = call.latest();
+        for volume in restored.iter().filter_map(|id| view.volumes.get(id)) {
+            call.happened("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
+        }
+        call.happened_to("instance-created", &instance);
+        Ok(Map::new())
+    });
+    outcome::warned(started, warnings)
 }
 
 pub async fn delete(call: Call, name: String, backup: String) -> Outcome {

@@ -9,18 +9,22 @@
 use std::time::Duration;
 
 use basalt_model::backup_target::{BackupTarget, Verified};
-use basalt_model::command::{BackupTargetCommand, VolumeCommand};
+use basalt_model::command::BackupTargetCommand;
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::keys::{disk, instance, volume as volume_keys};
+use basalt_model::level::LEVEL_10;
 use basalt_model::target::Target;
-use basalt_model::{Command, InstanceId, ProjectName};
+use basalt_model::volume::Volume;
+use basalt_model::{BackupTargetName, Command, InstanceId, ProjectName, VolumeId};
 use basalt_port::backup_targets::{Stored, StoredSeries};
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
+use basalt_types::operation::Operation;
 use serde_json::Map;
 
+use super::volumes::{self, NewVolumes};
 use super::{find, url};
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
@@ -28,12 +32,21 @@ use crate::error::Error;
 use crate::instance::import::{self, owner};
 use crate::instance::new_instance;
 use crate::operation::{Handle, New};
-use crate::outcome::Outcome;
+use crate::outcome::{self, Outcome};
 use crate::volume::import::record;
 use crate::wait;
 
 /// How long a guest has to run: one that cannot boot ends at once.
 const TRIAL: Duration = Duration::from_secs(5);
+
+/// Which backup is tried.
+#[derive(Debug)]
+pub(super) enum Choice {
+    Id(String),
+    NewestOf(VolumeId),
+    /// The newest one of a random series: over time, all series are covered.
+    Random,
+}
 
 /// The member that answers restores the backup, so another one gets the whole request.
 pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
@@ -41,43 +54,63 @@ pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome
     let project = ProjectName::default_project();
     let owner = owner::choose(&call, &project, &new_instance::target(&call, &project)?)?;
     call.on(owner)?;
+    let choice = if body.backup.is_empty() { Choice::Random } else { Choice::Id(body.backup) };
+    outcome::started(&start(call, backup_target, choice, body.pool))
+}
+
+/// Starts a trial on this member. `backup` in the metadata of the operation is the id of the backup.
+pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice, pool: String) -> Operation {
+    // Everything is created in the default project, so that no tenant's quota is used.
+    call.parameters.project = None;
     let new = New {
         description: "Verifying backup",
         resources: vec![("backup_targets", url(&backup_target.name))],
         ..New::default()
     };
-    call.start(new, |call, handle| async move {
-        let (what, outcome) = match call.ports.backup_targets.list(&backup_target.name).await {
-            Ok(all) => {
-                let found = choose(&all, &body.backup).ok_or_else(|| match body.backup.as_str() {
-                    "" => Error::Refused(format!("the target {} has no backups yet", backup_target.name)),
-                    _ => Error::NotFound("Backup".into()),
-                })?;
-                let what = format!("{} of {}", found.0.index.name, clock::text(found.1.created_at));
-                (what, attempt(&call, (&backup_target, &found.1.id), &body.pool, &handle).await)
-            }
+    call.service.clone().start_operation(new, |handle| async move {
+        let mut series = if let Choice::NewestOf(series) = choice { Some(series) } else { None };
+        let name = backup_target.name.clone();
+        let (what, outcome) = match call.ports.backup_targets.list(&name).await {
+            Ok(all) => match (choose(&all, &choice), &choice) {
+                (Some((of, backup)), _) => {
+                    series = Some(of.id);
+                    handle.metadata("backup", backup.id.clone().into());
+                    let what = format!("{} of {}", of.index.name, clock::text(backup.created_at));
+                    (what, attempt(&call, (&backup_target, &backup.id), &pool, &handle).await)
+                }
+                (None, Choice::Id(_)) => return Err(Error::NotFound("Backup".into())),
+                (None, Choice::Random) => return Err(Error::Refused(format!("the target {name} has no backups yet"))),
+                (None, Choice::NewestOf(id)) => {
+                    let instance = call.view.instances.get(&InstanceId(id.0)).map(|found| found.name.to_string());
+                    let why = format!("the target no longer has its backups: run `basalt backup run {name} NAME`");
+                    (instance.unwrap_or_else(|| format!("volume {id}")), Err(Error::Refused(why)))
+                }
+            },
             Err(error) => ("any backup".to_owned(), Err(error.into())),
         };
         let failed = outcome.as_ref().err().map(ToString::to_string);
-        let verified = Verified { at: clock::now(), what, failed };
-        call.propose(Command::BackupTarget(BackupTargetCommand::Verified {
-            backup_target: backup_target.name.clone(),
-            verified,
-            series: None,
-        }))
-        .await?;
-        outcome.map(|()| Map::new())
+        let verified = Verified { at: clock::now(), what: what.clone(), failed };
+        let series = series.filter(|_| call.view.feature_level >= LEVEL_10);
+        call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
+            .await?;
+        outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {what}: {error}")))
     })
 }
 
-/// Returns the backup with this id, or else the newest one of a random series: over time, all series are covered.
-fn choose<'a>(all: &'a [StoredSeries], wanted: &str) -> Option<(&'a StoredSeries, &'a Stored)> {
-    if wanted.is_empty() {
-        let random = uuid::Uuid::new_v4().as_u64_pair().1;
-        let chosen = all.get(usize::try_from(random % all.len().max(1) as u64).ok()?)?;
-        return Some((chosen, chosen.backups.last()?));
-    }
-    all.iter().find_map(|series| Some((series, series.backups.iter().find(|backup| backup.id == wanted)?)))
+fn choose<'a>(all: &'a [StoredSeries], choice: &Choice) -> Option<(&'a StoredSeries, &'a Stored)> {
+    let series = match choice {
+        Choice::Id(id) => {
+            return all
+                .iter()
+                .find_map(|series| Some((series, series.backups.iter().find(|backup| backup.id == *id)?)));
+        }
+        Choice::NewestOf(id) => all.iter().find(|series| series.id == *id)?,
+        Choice::Random => {
+            let random = uuid::Uuid::new_v4().as_u64_pair().1;
+            all.get(usize::try_from(random % all.len().max(1) as u64).ok()?)?
+        }
+    };
+    Some((series, series.backups.last()?))
 }
 
 async fn attempt(
@@ -88,37 +121,54 @@ async fn attempt(
 ) -> Result<(), Error> {
     let file = call.ports.backup_targets.open(&backup_target.name, id, true).await?;
     let is_instance = file.index().config.container.is_some();
-    if is_instance { try_instance(call, file, pool, handle).await } else { try_volume(call, file, pool, handle).await }
+    if is_instance {
+        Box::pin(try_instance(call, (&backup_target.name, file), pool, handle)).await
+    } else {
+        try_volume(call, file, pool, handle).await
+    }
 }
 
 fn throwaway_name() -> String {
     format!("verify-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
-async fn try_instance(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
+async fn try_instance(
+    call: &Call,
+    (backup_target, file): (&BackupTargetName, Box<dyn BackupFile>),
+    pool: &str,
+    handle: &Handle,
+) -> Result<(), Error> {
     let wanted = import::ImportOptions {
         project: ProjectName::default_project(),
         target: Target::Any,
         name: throwaway_name(),
         pool: pool.to_owned(),
     };
-    let (mut made, snapshots, _) = import::record(call, wanted, &bare(file.index()))?;
+    let index = bare(file.index());
+    let mut planned = NewVolumes::plan(call, (backup_target, true), &wanted, index).await?;
+    planned.volumes.iter_mut().for_each(|(volume, _)| make_temporary(volume));
+    let (mut made, _, _) = import::record(&planned.preview, wanted, &planned.index)?;
     made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
     let id = made.id;
-    Restore { record: Record::Instance(Box::new(made), snapshots), file }.run(call, handle).await?;
+    planned.check(&made)?;
+    let restored = planned.restore((made, file), call, handle).await?;
     let outcome = runs(call, id).await;
     let request = call.force_run(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
+    volumes::delete(call, &restored).await?;
     outcome
 }
 
-/// Leaves out what the instance does not need for a trial, and what would reach others: networks, other disks, schedules.
+/// Leaves out what the instance does not need for a trial, and what would reach others: networks, schedules, and disks
+/// that are not in the backup.
 fn bare(index: &Index) -> Index {
     let mut bare = index.clone();
     let Some(found) = &mut bare.config.container else { return bare };
     let is_root = |device: &basalt_types::Map| disk::PATH.text(device) == Some("/");
     found.devices.retain(|_, device| is_root(device));
-    found.expanded_devices.retain(|_, device| is_root(device));
+    found
+        .expanded_devices
+        .retain(|name, device| is_root(device) || index.volumes.iter().any(|volume| volume.devices.contains(name)));
     // Guests may need what their profiles say.
     found.config = std::mem::take(&mut found.expanded_config);
     found.profiles.clear();
@@ -151,26 +201,26 @@ async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
 async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
     let pool = import::pool(&call.view, &ProjectName::default_project(), pool, file.index())?;
     let pool = call.pool(pool.as_str())?;
-    let mut bare = file.index().clone();
-    if let Some(found) = &mut bare.config.volume {
-        let unwanted = [
-            volume_keys::BACKUPS_SCHEDULE.name(),
-            volume_keys::BACKUPS_TARGET.name(),
-            volume_keys::SNAPSHOTS_SCHEDULE.name(),
-        ];
-        found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
-    }
-    let (mut made, snapshots, _) = record(call, &pool, &throwaway_name(), &bare)?;
-    made.config.insert(volume_keys::VOLATILE_VERIFIES.to_string(), call.me().to_string());
+    let (mut made, snapshots, _) = record(call, &pool, &throwaway_name(), file.index())?;
+    make_temporary(&mut made);
     let id = made.id;
     Restore { record: Record::Volume(Box::new(made), snapshots), file }.run(call, handle).await?;
-    call.propose(Command::Volume(VolumeCommand::Delete { id })).await?;
-    wait::volume::gone(&call.tasks, id).await
+    volumes::delete(call, &[id]).await
+}
+
+/// Removes the schedules of a volume, and marks it for deletion after a crash.
+fn make_temporary(volume: &mut Volume) {
+    let unwanted = [
+        volume_keys::BACKUPS_SCHEDULE.name(),
+        volume_keys::BACKUPS_TARGET.name(),
+        volume_keys::SNAPSHOTS_SCHEDULE.name(),
+    ];
+    volume.config.retain(|key, _| !unwanted.contains(&key.as_str()));
+    volume.config.insert(volume_keys::VOLATILE_VERIFIES.to_string(), volume.owner.to_string());
 }
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::Timestamp;
     use basalt_model::testing::map;
     use basalt_types::instance::Instance;
 
@@ -178,16 +228,16 @@ mod tests {
 
     #[test]
     fn the_newest_one_is_tried_unless_another_is_named() {
-        let stored = |id: &str| Stored { id: id.into(), created_at: Timestamp(1), size: 1, incremental: false };
-        let id = basalt_model::VolumeId(uuid::Uuid::nil());
+        let stored = |id: &str| Stored { id: id.into(), ..Stored::default() };
+        let id = VolumeId(uuid::Uuid::nil());
         let series = |ids: [&str; 2]| StoredSeries { id, index: Index::default(), backups: ids.map(stored).into() };
         let all = [series(["a1", "a2"]), series(["b1", "b2"])];
-        let of = |wanted: &str| choose(&all, wanted).map(|(_, found)| found.id.as_str());
+        let of = |choice: Choice| choose(&all, &choice).map(|(_, found)| found.id.as_str());
         for _ in 0..20 {
-            assert!(["a2", "b2"].contains(&of("").unwrap()));
+            assert!(["a2", "b2"].contains(&of(Choice::Random).unwrap()));
         }
-        assert_eq!((of("b1"), of("c1")), (Some("b1"), None));
-        assert!(choose(&[], "").is_none());
+        assert_eq!((of(Choice::Id("b1".into())), of(Choice::Id("c1".into()))), (Some("b1"), None));
+        assert!(choose(&[], &Choice::Random).is_none());
     }
 
     #[test]

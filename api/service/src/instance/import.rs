@@ -54,20 +54,36 @@ pub(crate) fn checked(
     wanted: ImportOptions,
     file: Box<dyn BackupFile>,
 ) -> Result<(Restore, Vec<String>), Error> {
-    let (view, index) = (&call.view, file.index());
-    let is_second = index.config.container.as_ref().is_some_and(|found| {
+    let (instance, snapshots, warnings) = separated(call, wanted, file.index(), &[])?;
+    Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
+}
+
+/// Whether the instance comes back beside its original, rather than in its place.
+pub(crate) fn is_second(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
+    index.config.container.as_ref().is_some_and(|found| {
         let is_renamed = !wanted.name.is_empty() && wanted.name != *old_name(index, found);
         is_renamed || translate::is_here(view, &found.config)
-    });
+    })
+}
+
+/// Like [`record`], without the volumes of other instances. The devices in `own` refer to volumes that are restored with it.
+pub(crate) fn separated(
+    call: &Call,
+    wanted: ImportOptions,
+    index: &Index,
+    own: &[String],
+) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
+    let view = &call.view;
+    let is_second = is_second(view, &wanted, index);
     let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
     warnings.extend(reported(if is_second {
-        shared_volumes::detach_all(view, &mut instance, &mut snapshots)
+        shared_volumes::detach_all(view, &mut instance, &mut snapshots, own)
     } else {
         shared_volumes::detach_taken(view, &mut instance)
     }));
     warnings.extend(shared_volumes::warnings(view, &instance));
     warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));
-    Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
+    Ok((instance, snapshots, warnings))
 }
 
 /// Returns the name that the instance had when the backup was made.

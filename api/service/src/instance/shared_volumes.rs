@@ -16,16 +16,36 @@ const NAMED: usize = 5;
 const WARNINGS: usize = 20;
 
 /// Takes all volumes from an instance that comes back beside its original, and from its snapshots, which would attach them
-/// again when they are restored. Returns what was left out.
-pub(crate) fn detach_all(view: &StateView, instance: &mut Instance, snapshots: &mut [Snapshot]) -> Vec<String> {
+/// again when they are restored. The devices in `own` stay. Returns what was left out.
+pub(crate) fn detach_all(
+    view: &StateView,
+    instance: &mut Instance,
+    snapshots: &mut [Snapshot],
+    own: &[String],
+) -> Vec<String> {
     let mut left_out = Vec::new();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
+            if own.contains(&device) {
+                continue;
+            }
             detach(view, &instance.project, spec, &device);
             left_out.push(format!(
                 "device {device}: storage volume {pool}/{volume} belongs to the original instance. Restore or copy the \
                  volume under a new name, and attach that"
             ));
+        }
+    }
+    left_out
+}
+
+/// Takes the writable host paths from an instance that comes back beside its original. Returns what was left out.
+pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance) -> Vec<String> {
+    let mut left_out = Vec::new();
+    for (device, properties) in view.expanded_devices(&instance.project, &instance.spec) {
+        if let Some(path) = crate::saved_disks::host_path(&properties).filter(|_| !disk::READONLY.of(&properties)) {
+            detach(view, &instance.project, &mut instance.spec, &device);
+            left_out.push(format!("device {device}: the original instance writes to host path {path}"));
         }
     }
     left_out

@@ -93,7 +93,9 @@ impl Change for SnapshotCommand {
     }
 
     fn scope(&self, state: &ClusterState) -> Scope {
-        let (SnapshotCommand::Create { instance, .. } | SnapshotCommand::CreateWithMemory { instance, .. }) = self
+        let (SnapshotCommand::Create { instance, .. }
+        | SnapshotCommand::CreateWithMemory { instance, .. }
+        | SnapshotCommand::CreateWithVolumes { instance, .. }) = self
         else {
             return Scope::Nothing;
         };

@@ -1,3 +1,5 @@
+mod groups;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,0 +1,109 @@
+//! Starts the trial restores that `verify.schedule` requests.
+//!
+//! Each member tries the backups of its own instances and volumes, one at a time: it is known to have their engine and
+//! pool. A trial is due if none has ended since the last scheduled time, so a missed or interrupted one runs later.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::backup_target::BackupTarget;
+use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
+use basalt_model::member::Duty;
+use basalt_model::{ClusterState, NodeId, Timestamp, VolumeId};
+use basalt_port::clock;
+use basalt_scheduler::calendar;
+use basalt_scheduler::snapshot_schedule::MINUTE;
+
+use super::verify::{self, Choice};
+use crate::call::{Call, Parameters};
+use crate::identity::{Identity, Trust};
+use crate::service::Service;
+
+/// Time between two checks of the schedules.
+const PERIOD: Duration = Duration::from_secs(60);
+/// Minutes in which a missed trial is still made up for: a month.
+const LOOK_BACK: u64 = 31 * 24 * 60;
+
+/// Runs until it is dropped.
+pub async fn run(service: Arc<Service>) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        run_due(&service).await;
+    }
+}
+
+/// Runs the trials that are due now.
+pub async fn run_due(service: &Arc<Service>) {
+    let me = service.tasks.cluster.standing().me;
+    let all = due(&service.latest(), me, clock::now());
+    for (target, series) in all {
+        // The previous trial may have taken hours, and without a quorum every one would fail.
+        let Ok(view) = service.confirmed().await else { return };
+        if !due(&view, me, clock::now()).iter().any(|(other, id)| other.name == target.name && *id == series) {
+            continue;
+        }
+        let (who, parameters) = (Identity::with(Trust::Full), Parameters::default());
+        let call = Call { service: Arc::clone(service), who, view, parameters };
+        let begun = verify::start(call, target, Choice::NewestOf(series), String::new());
+        if let Some(handle) = begun.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
+            handle.over().await;
+        }
+    }
+}
+
+/// Returns the series that this member has to try.
+fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
+    let mut due = Vec::new();
+    if state.members.get(&me).is_none_or(|member| member.duty != Duty::Active) {
+        return due;
+    }
+    for target in state.backup_targets.values() {
+        let Some(scheduled) = last_scheduled(target, now) else { continue };
+        let own = state.backup_sources(me, &target.name).into_iter();
+        let series = own.filter_map(|volume| state.series.get(&(volume, target.name.clone())));
+        let series = series.filter(|series| {
+            series.newest != Timestamp::NEVER && series.trial.as_ref().is_none_or(|trial| trial.at < scheduled)
+        });
+        due.extend(series.map(|series| (target.clone(), series.id)));
+    }
+    due
+}
+
+fn last_scheduled(target: &BackupTarget, now: Timestamp) -> Option<Timestamp> {
+    let (schedule, now) = (VERIFY_SCHEDULE.of(&target.config)?, now.0 / MINUTE);
+    let mut times = (now.saturating_sub(LOOK_BACK)..=now).rev().map(|minute| Timestamp(minute * MINUTE));
+    times.find(|at| schedule.names(calendar::minute(*at)))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::backup_target::{Series, Verified};
+    use basalt_model::testing::{self, map};
+    use basalt_model::volume::Volume;
+
+    use super::*;
+
+    #[test]
+    fn the_owner_tries_each_series_once_per_scheduled_time() {
+        let hour = |number: u64| Timestamp(number * 60 * MINUTE);
+        let target = BackupTarget { config: map(&[("verify.schedule", "@daily")]), ..testing::backup_target("nas") };
+        let volume = Volume { config: map(&[("backups.target", "nas")]), ..testing::volume("default", "mail") };
+        let (id, owner, other) = (volume.id, volume.owner, NodeId(9));
+        let mut state = ClusterState::default();
+        state.members.insert(owner, testing::member(owner, "m1"));
+        state.members.insert(other, testing::member(other, "m9"));
+        state.backup_targets.insert(target.name.clone(), target.clone());
+        state.volumes.insert(id, volume);
+        for (newest, tried, now, count) in [
+            (Timestamp::NEVER, None, 30, 0),
+            (hour(1), None, 30, 1),
+            (hour(1), Some(25), 47, 0),
+            (hour(1), Some(25), 48, 1),
+            (hour(1), Some(25), 60, 1),
+        ] {
+            let trial = tried.map(|at| Verified { at: hour(at), what: String::new(), failed: None });
+            state.series.insert((id, target.name.clone()), Series { newest, trial, ..Series::new(id) });
+            assert_eq!([owner, other].map(|me| due(&state, me, hour(now)).len()), [count, 0], "{tried:?} {now}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Backups of an instance that include its storage volumes.
+//!
+//! Each volume has its own series, whose id shows which series of a root volume it belongs to. All backups of one moment
+//! have the same [`Guid`]. The manifest of the root volume is written last and removed first, so it alone decides whether
+//! the group exists. Without it, the backup of a volume is an orphan, which only stays while others build on it.
+
+use std::collections::BTreeSet;
+
+use basalt_model::VolumeId;
+use basalt_storage::{Error, Guid, Progress};
+use uuid::Uuid;
+
+use super::Repository;
+use super::manifest::{self, Saved};
+use super::save::{Draft, Source};
+use crate::store::WHAT;
+
+/// Returns the series of a storage volume within the backups of an instance.
+pub fn volume_series(root: VolumeId, volume: VolumeId) -> VolumeId {
+    let fold = |id: VolumeId| id.0.as_u64_pair().0 ^ id.0.as_u64_pair().1;
+    VolumeId(Uuid::new_v8(Uuid::from_u64_pair(fold(root), fold(volume)).into_bytes()))
+}
+
+/// Whether a series is part of the backups of an instance. No instance or volume has an id of this version.
+pub fn is_volume_series(series: VolumeId) -> bool {
+    series.0.get_version_num() == 8
+}
+
+/// Whether a series is part of the backups in series `root`.
+pub fn belongs_to(series: VolumeId, root: VolumeId) -> bool {
+    series.0.as_u64_pair().0 == volume_series(root, root).0.as_u64_pair().0
+}
+
+impl Repository {
+    /// Like [`Repository::save`], after completing the backups of the `volumes`. Completing the draft commits all of them.
+    pub async fn save_group(
+        &self,
+        root: &Source,
+        volumes: &[Source],
+        progress: &Progress,
+    ) -> Result<Option<Draft>, Error> {
+        for volume in volumes {
+            if let Some(draft) = self.save(volume, progress).await? {
+                self.complete(draft).await?;
+            }
+        }
+        self.save(root, progress).await
+    }
+
+    /// Like [`Repository::complete`], if the `volumes` are still there. The size in the result includes them.
+    pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<Saved, Error> {
+        let mut bytes = 0;
+        for volume in volumes {
+            let Some(saved) = self.saved(volume.series).await?.into_iter().find(|saved| saved.guid == volume.guid)
+            else {
+                self.abandon(draft).await?;
+                return Err(Error::invalid(WHAT, "a volume of the new backup was removed meanwhile: create it again"));
+            };
+            bytes += saved.bytes;
+        }
+        let saved = self.complete(draft).await?;
+        Ok(Saved { bytes: saved.bytes + bytes, ..saved })
+    }
+
+    /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume.
+    pub(super) async fn damaged_groups(&self, root: VolumeId, all: &[Saved]) -> Result<BTreeSet<Guid>, Error> {
+        let mut damaged = self.damaged(root, all).await?;
+        for series in self.series().await? {
+            if belongs_to(series, root) {
+                damaged.extend(self.damaged(series, &self.saved(series).await?).await?);
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// Removes orphans and incomplete data from the selected series of storage volumes. `is_over` must exclude a backup that
+    /// is still being made.
+    pub async fn remove_orphans(
+        &self,
+        is_selected: impl Fn(VolumeId) -> bool,
+        is_over: impl Fn(Guid) -> bool + Copy,
+    ) -> Result<(), Error> {
+        let mut known: BTreeSet<VolumeId> = self.series().await?.into_iter().collect();
+        let with_data = self.store.list(manifest::DATA).await?;
+        known.extend(with_data.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
+        let (volumes, roots): (Vec<VolumeId>, Vec<VolumeId>) = known.into_iter().partition(|id| is_volume_series(*id));
+        for series in volumes {
+            if !is_selected(series) {
+                continue;
+            }
+            let root = roots.iter().copied().find(|root| belongs_to(series, *root));
+            let manifests = match root {
+                Some(root) => self.store.list(&manifest::directory(root)).await?,
+                None => Vec::new(),
+            };
+            let mut bases = BTreeSet::new();
+            for saved in self.saved(series).await?.into_iter().rev() {
+                let is_named = manifests.iter().any(|name| name.contains(&saved.guid.to_string()));
+                if is_named || bases.contains(&saved.guid) || !is_over(saved.guid) {
+                    bases.extend(saved.base);
+                } else {
+                    self.discard(series, &saved).await?;
+                }
+            }
+            self.sweep(series, is_over).await?;
+        }
+        Ok(())
+    }
+}
