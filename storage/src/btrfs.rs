@@ -16,6 +16,7 @@
 pub mod apply;
 mod call;
 mod counted;
+pub(crate) mod extents;
 pub(crate) mod open;
 mod receive;
 mod send;

@@ -29,6 +29,11 @@ pub fn testbed() -> Missing {
     missing_program(&["ip", "nft", "nsenter"])
 }
 
+/// A real S3 server.
+pub fn s3() -> Missing {
+    testbed().or_else(|| missing_program(&["radosgw", "ceph-mon", "ceph-osd", "curl"]))
+}
+
 /// Real containers.
 pub fn containers() -> Missing {
     testbed().or_else(|| missing_program(&["lxc-start", "dnsmasq", "busybox"]))

@@ -41,9 +41,15 @@ impl Authority {
         Ok(Self { issuer, file })
     }
 
-    pub(crate) fn server_config(&self, address: IpAddr) -> Result<rustls::ServerConfig> {
+    /// Issues the certificate of a server.
+    pub(crate) fn issue(&self, address: IpAddr) -> Result<(rcgen::Certificate, rcgen::KeyPair)> {
         let key = rcgen::KeyPair::generate()?;
         let leaf = rcgen::CertificateParams::new(vec![address.to_string()])?.signed_by(&key, &self.issuer)?;
+        Ok((leaf, key))
+    }
+
+    pub(crate) fn server_config(&self, address: IpAddr) -> Result<rustls::ServerConfig> {
+        let (leaf, key) = self.issue(address)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

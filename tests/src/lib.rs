@@ -42,6 +42,7 @@ pub mod load;
 pub mod migration;
 pub mod monitor;
 pub mod python;
+pub mod radosgw;
 pub mod release;
 pub mod s3;
 pub mod testbed;

@@ -1,22 +1,19 @@
-//! An S3 store in memory: one bucket, over TLS, in the namespace of a testbed's fabric. It checks the signature of each
-//! request on its own, and can lose replies or be full.
+//! An S3 store in memory, for injecting faults: one bucket, over TLS, in the namespace of a testbed's fabric. It checks no
+//! signatures and has no versions; [`crate::radosgw`] is a real server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use sha2::{Digest, Sha256};
 
-use crate::imageserver::{Authority, listen, sha256};
+use crate::imageserver::{Authority, listen};
+use crate::wait;
 
-/// The login that it accepts.
-pub const KEY: &str = "AKIDEXAMPLE";
-pub const SECRET: &str = "not/so+secret";
-/// The only bucket, and its region.
+/// The only bucket.
 pub const BUCKET: &str = "safe";
-const REGION: &str = "us-east-1";
 /// Keys on one page of a list.
 const PAGE: usize = 5;
 
@@ -30,7 +27,15 @@ pub struct S3Store {
 #[derive(Debug, Default)]
 struct State {
     objects: BTreeMap<String, Arc<Vec<u8>>>,
-    is_full: bool,
+    /// The number of objects that fit.
+    capacity: Option<usize>,
+    /// Status and code of the errors for the next uploads.
+    refusals: Vec<(&'static str, &'static str)>,
+    /// Requests whose path ends in the first name wait for one with the same method and the second name.
+    stalled: Option<(&'static str, &'static str)>,
+    /// Method and path of all requests.
+    requests: Vec<(String, String)>,
+    connections: usize,
     /// How many of the next changes are made without a reply.
     lost: usize,
 }
@@ -40,7 +45,7 @@ struct Request {
     method: String,
     path: String,
     query: BTreeMap<String, String>,
-    host: String,
+    has_checksum: bool,
     body: Vec<u8>,
 }
 
@@ -65,7 +70,7 @@ impl S3Store {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no thread panics while it holds it")
+        lock(&self.state)
     }
 
     /// Names of all objects.
@@ -73,9 +78,25 @@ impl S3Store {
         self.state().objects.keys().cloned().collect()
     }
 
-    /// Refuses new objects, or takes them again.
-    pub fn set_full(&self, is_full: bool) {
-        self.state().is_full = is_full;
+    /// The numbers of connections and requests so far.
+    pub fn traffic(&self) -> (usize, usize) {
+        let state = self.state();
+        (state.connections, state.requests.len())
+    }
+
+    /// Limits the number of objects.
+    pub fn set_capacity(&self, objects: Option<usize>) {
+        self.state().capacity = objects;
+    }
+
+    /// Refuses one upload with each status and code.
+    pub fn refuse_uploads(&self, refusals: &[(&'static str, &'static str)]) {
+        self.state().refusals = refusals.to_vec();
+    }
+
+    /// Answers requests for objects named `first` only once the same request for `second` has arrived.
+    pub fn stall(&self, first: &'static str, second: &'static str) {
+        self.state().stalled = Some((first, second));
     }
 
     /// Applies the next changes without replying.
@@ -84,19 +105,36 @@ impl S3Store {
     }
 }
 
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().expect("no thread panics while it holds it")
+}
+
+fn refusal((status, code): (&'static str, &str)) -> Option<(&'static str, Vec<u8>)> {
+    Some((status, format!("<Error><Code>{code}</Code></Error>").into_bytes()))
+}
+
 fn respond(config: &Arc<rustls::ServerConfig>, tcp: TcpStream, state: &Mutex<State>) -> Result<()> {
+    tcp.set_nodelay(true)?;
     let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone())?, tcp);
-    let request = read(&mut stream)?;
-    let answer = if is_signed(&request) {
-        answer(&request, &mut state.lock().expect("no thread panics while it holds it"))
-    } else {
-        Some(("403 Forbidden", b"<Error><Code>SignatureDoesNotMatch</Code></Error>".to_vec()))
-    };
-    let Some((status, content)) = answer else { return Ok(()) };
-    write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", content.len())?;
-    stream.write_all(&content)?;
-    stream.conn.send_close_notify();
-    Ok(stream.flush()?)
+    lock(state).connections += 1;
+    loop {
+        let request = read(&mut stream)?;
+        lock(state).requests.push((request.method.clone(), request.path.clone()));
+        let is_released = || {
+            let state = lock(state);
+            let has_seen =
+                |name| state.requests.iter().any(|(method, path)| *method == request.method && path.ends_with(name));
+            Ok(state.stalled.is_none_or(|(first, second)| !request.path.ends_with(first) || has_seen(second)))
+        };
+        let answer = match wait::until_true("a concurrent request", Duration::from_secs(25), is_released) {
+            Ok(()) => answer(&request, &mut lock(state)),
+            Err(_) => refusal(("400 Bad Request", "NoConcurrentRequest")),
+        };
+        let Some((status, content)) = answer else { return Ok(()) };
+        write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", content.len())?;
+        stream.write_all(&content)?;
+        stream.flush()?;
+    }
 }
 
 fn read(stream: &mut impl Read) -> Result<Request> {
@@ -125,49 +163,18 @@ fn read(stream: &mut impl Read) -> Result<Request> {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         (name.to_owned(), value.to_owned())
     });
-    let host = headers.get("host").copied().unwrap_or_default().to_owned();
-    Ok(Request { method: method.to_owned(), path: path.to_owned(), query: query.collect(), host, body })
-}
-
-/// Checks a signature in the query, as AWS describes it: version 4, over the host alone.
-fn is_signed(request: &Request) -> bool {
-    let value = |name: &str| request.query.get(name).map(String::as_str).unwrap_or_default();
-    let (time, signature) = (value("X-Amz-Date"), value("X-Amz-Signature"));
-    let Some(day) = time.get(..8) else { return false };
-    if value("X-Amz-Credential") != format!("{KEY}%2F{day}%2F{REGION}%2Fs3%2Faws4_request") {
-        return false;
-    }
-    // Names and values are encoded already, and sorted by name.
-    let signed = request.query.iter().filter(|(name, _)| *name != "X-Amz-Signature");
-    let query: Vec<String> = signed.map(|(name, value)| format!("{name}={value}")).collect();
-    let (Request { method, path, host, .. }, query) = (request, query.join("&"));
-    let canonical = format!("{method}\n{path}\n{query}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD");
-    let scope = format!("{day}/{REGION}/s3/aws4_request");
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(&[canonical.as_bytes()]));
-    let first = format!("AWS4{SECRET}").into_bytes();
-    let key = [day, REGION, "s3", "aws4_request"].iter().fold(first, |key, part| hmac(&key, part.as_bytes()));
-    let expected: String = hmac(&key, text.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
-    expected == signature
-}
-
-/// HMAC with SHA-256 (RFC 2104). Keys are shorter than a block.
-fn hmac(key: &[u8], text: &[u8]) -> Vec<u8> {
-    let pad = |with: u8| -> Vec<u8> {
-        let mut block = vec![with; 64];
-        block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-        block
-    };
-    let inner = Sha256::new().chain_update(pad(0x36)).chain_update(text).finalize();
-    Sha256::new().chain_update(pad(0x5c)).chain_update(inner).finalize().to_vec()
+    let has_checksum = headers.contains_key("content-md5");
+    Ok(Request { method: method.to_owned(), path: path.to_owned(), query: query.collect(), has_checksum, body })
 }
 
 /// `None` if the reply is lost.
 fn answer(request: &Request, state: &mut State) -> Option<(&'static str, Vec<u8>)> {
     let Some(key) = request.path.strip_prefix(&format!("/{BUCKET}")) else {
-        return Some(("404 Not Found", b"<Error><Code>NoSuchBucket</Code></Error>".to_vec()));
+        return refusal(("404 Not Found", "NoSuchBucket"));
     };
     let key = key.trim_start_matches('/');
     match request.method.as_str() {
+        "GET" if request.query.contains_key("versions") => return refusal(("501 Not Implemented", "NotImplemented")),
         "GET" if key.is_empty() => return Some(("200 OK", list(request, state).into_bytes())),
         "GET" => {
             return Some(match state.objects.get(key) {
@@ -175,8 +182,11 @@ fn answer(request: &Request, state: &mut State) -> Option<(&'static str, Vec<u8>
                 None => ("404 Not Found", b"<Error><Code>NoSuchKey</Code></Error>".to_vec()),
             });
         }
-        "PUT" if state.is_full => {
-            return Some(("507 Insufficient Storage", b"<Error><Code>StorageFull</Code></Error>".to_vec()));
+        // As AWS does in a bucket with Object Lock.
+        "PUT" if !request.has_checksum => return refusal(("400 Bad Request", "InvalidRequest")),
+        "PUT" if !state.refusals.is_empty() => return refusal(state.refusals.remove(0)),
+        "PUT" if state.capacity.is_some_and(|most| state.objects.len() >= most) => {
+            return refusal(("507 Insufficient Storage", "StorageFull"));
         }
         "PUT" => drop(state.objects.insert(key.to_owned(), Arc::new(request.body.clone()))),
         "DELETE" => drop(state.objects.remove(key)),
@@ -218,22 +228,4 @@ fn list(request: &Request, state: &State) -> String {
          <IsTruncated>{is_cut}</IsTruncated>{}{entries}</ListBucketResult>",
         next.unwrap_or_default()
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The example in AWS's documentation of signed queries, with its own login.
-    #[test]
-    fn signatures_are_those_of_aws() {
-        let digits = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let first = b"AWS4wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_vec();
-        let parts = ["20130524", "us-east-1", "s3", "aws4_request"];
-        let key = parts.iter().fold(first, |key, part| hmac(&key, part.as_bytes()));
-        let text = "AWS4-HMAC-SHA256\n20130524T000000Z\n20130524/us-east-1/s3/aws4_request\n\
-                    3bfa292879f6447bbcda7001decf97f4a54dc650c8942174ae0a9121cf58ad04";
-        let expected = "aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404";
-        assert_eq!(digits(&hmac(&key, text.as_bytes())), expected);
-    }
 }

@@ -3,14 +3,14 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+mod s3;
+
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basalt_tests::imageserver::Authority;
-use basalt_tests::s3::{BUCKET, KEY, S3Store, SECRET};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
@@ -193,52 +193,6 @@ fn a_directory_of_another_member() {
     wait::until_true("the error says what to do", TIMEOUT, says_what_to_do).unwrap();
     run(one, &elsewhere);
     assert!(restored(one, "nas", "a") == last);
-}
-
-#[test]
-fn an_s3_store() {
-    require!(facility::testbed());
-    let keys = tempfile::tempdir().unwrap();
-    let authority = Authority::new(keys.path()).unwrap();
-    let arguments =
-        ["--backup-keys", keys.path().to_str().unwrap(), "--image-ca-file", authority.file.to_str().unwrap()];
-    let bed =
-        Testbed::cluster(&Options { arguments: arguments.map(str::to_owned).to_vec(), ..Options::fake(1) }).unwrap();
-    let node = &bed.nodes[0];
-    let store = S3Store::start(&authority, &bed.fabric.netns(), (bed.fabric.address(254).into(), 9000)).unwrap();
-    run(node, &format!("backup key {}", keys.path().join("nas.key").display()));
-    let login = |secret: &str| {
-        let (path, text) =
-            (keys.path().join("nas.s3"), format!("aws_access_key_id = {KEY}\naws_secret_access_key = {secret}\n"));
-        std::fs::write(&path, text).unwrap();
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
-    };
-    let create = format!("backup target create nas s3 s3.endpoint={} s3.bucket={BUCKET} s3.prefix=cluster1", store.url);
-    login("wrong");
-    assert!(refused(node, &create).contains("SignatureDoesNotMatch"));
-    login(SECRET);
-    run(node, &create);
-
-    let mut subject = Subject::create(node, "a");
-    let first = subject.change();
-    store.lose_replies(3);
-    run(node, "backup run nas a");
-    let stored = store.names();
-    assert!(stored.len() > 5 && stored.iter().all(|name| name.starts_with("cluster1/")), "{stored:?}");
-
-    let second = subject.change();
-    store.set_full(true);
-    assert!(refused(node, "backup run nas a").contains("no space left"));
-    assert_eq!(backups(node, "nas").len(), 1);
-    store.set_full(false);
-    run(node, "backup run nas a");
-    for (state, backup) in [first, second].iter().zip(backups(node, "nas")) {
-        assert!(restored(node, "nas", &backup) == *state, "{backup}");
-    }
-    for backup in backups(node, "nas").iter().rev() {
-        run(node, &format!("backup delete nas {backup}"));
-    }
-    assert_eq!(store.names(), ["cluster1/basalt-vault"], "nothing is left of them");
 }
 
 #[test]

@@ -284,6 +284,9 @@ impl Partial {
             Ok(()) | Err(_) => {}
         }
         let mut file = File::create_new(&at).map_err(|source| writing(&at, source))?;
+        // Freeing a large block raises glibc's trim threshold (see mallopt(3)). Otherwise, the memory of each chunk is
+        // returned to the kernel and faulted in again.
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(DEPTH << 20)));
         let (chunks, mut received) = mpsc::channel::<Bytes>(DEPTH);
         let writer = tokio::task::spawn_blocking(move || {
             while let Some(bytes) = received.blocking_recv() {

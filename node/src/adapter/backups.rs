@@ -21,7 +21,6 @@ use basalt_storage::{NewVolume, Point, Progress, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use basalt_transfer::volume::VolumeSender;
 use basalt_types::backup_file::Index;
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, oneshot};
@@ -92,7 +91,7 @@ impl Backups for NodeBackups {
             tracing::warn!(volume = %id, why, "cannot finish a backup file");
             Some(Err(io::Error::other(why)))
         });
-        Ok(stream::iter([first]).chain(rest).map(|piece| Ok(Bytes::from(piece))).chain(end).boxed())
+        Ok(stream::iter([first]).chain(rest).map(Ok).chain(end).boxed())
     }
 
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {

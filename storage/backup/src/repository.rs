@@ -4,6 +4,7 @@
 //!  basalt-vault                                   the first object: proves the key
 //!  data/SERIES/GUID/c000000, c000001, ...         changes since the state that the backup builds on
 //!                  /d000000, ...                  description of the state, for the next ones to compare with
+//!                  /e000000, ...                  extent map of a disk, so that the next one reads only what has changed
 //!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: only now is there a backup
 //!  damaged/SERIES/GUID                            a reader has found this backup damaged
 //!

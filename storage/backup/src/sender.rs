@@ -39,7 +39,7 @@ use crate::targets::BackupTargets;
 
 /// Number of backups that are sent at the same time.
 const AT_ONCE: usize = 2;
-/// Minimum time between two looks at the state.
+/// Pause between two looks at the state.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often a backup is begun if its target cannot be reached.
 const TRIES: u32 = 3;
@@ -97,15 +97,17 @@ impl Sender {
         }
         let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            let view = self.cluster.view();
+            let (view, begun) = (self.cluster.view(), tokio::time::Instant::now());
             self.metrics.notify(&view, self.cluster.standing().me);
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
                 if busy.len() < AT_ONCE && busy.insert(key.clone()) {
                     runs.push(self.finish(key, id, snapshot).boxed());
                 }
             }
+            // The pause grows with the cost of a look, so that a backup starts promptly in all but large clusters.
+            let pause = (100 * begun.elapsed()).clamp(PAUSE / 20, PAUSE);
             let news = async {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(pause).await;
                 self.cluster.changed_since(view.version).await
             };
             // Every arm is cancel-safe: backups in progress stay in `runs`.

@@ -52,6 +52,14 @@ struct Received {
     rest: [u64; 23],
 }
 
+/// `struct btrfs_ioctl_fs_info_args`.
+#[repr(C)]
+struct Filesystem {
+    devices: [u64; 2],
+    id: [u8; 16],
+    rest: [u64; 124],
+}
+
 /// `struct btrfs_ioctl_search_args`.
 #[repr(C)]
 struct Search {
@@ -105,6 +113,7 @@ const DESTROY: Opcode = opcode::write::<Name>(BTRFS, 15);
 const SEARCH: Opcode = opcode::read_write::<Search>(BTRFS, 17);
 const SNAPSHOT: Opcode = opcode::write::<Snapshot>(BTRFS, 23);
 const SET_FLAGS: Opcode = opcode::write::<u64>(BTRFS, 26);
+const FILESYSTEM: Opcode = opcode::read::<Filesystem>(BTRFS, 31);
 const SET_RECEIVED: Opcode = opcode::read_write::<Received>(BTRFS, 37);
 const CONTROL_QUOTAS: Opcode = opcode::read_write::<QuotaControl>(BTRFS, 40);
 const CHANGE_GROUP: Opcode = opcode::write::<QuotaGroup>(BTRFS, 42);
@@ -169,6 +178,14 @@ pub(super) fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
     // SAFETY: this operation writes one `struct btrfs_ioctl_get_subvol_info_args`.
     let found = unsafe { ioctl::ioctl(directory, Getter::<INFO, Info>::new())? };
     Ok(Subvolume { id: found.id, read_only: found.flags & IS_READ_ONLY != 0 })
+}
+
+/// The UUID of the file system of an open file.
+pub(super) fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
+    let mut found = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
+    // SAFETY: this operation reads and writes one `struct btrfs_ioctl_fs_info_args`.
+    unsafe { ioctl::ioctl(file, Updater::<FILESYSTEM, Filesystem>::new(&mut found))? };
+    Ok(found.id)
 }
 
 /// Allows or forbids changes in a subvolume.

@@ -88,7 +88,7 @@ fn pack(
     disk: Option<&TemporaryFile>,
     publication: &Publication,
     progress: &Progress,
-    chunks: mpsc::Sender<Vec<u8>>,
+    chunks: mpsc::Sender<bytes::Bytes>,
 ) -> io::Result<()> {
     let volume = Tree::open(view.volume())?;
     let out = Compressor::new(publication.compression, ChunkWriter::new(chunks))?;

@@ -24,6 +24,7 @@
 mod compare;
 mod content;
 mod describe;
+mod extent_map;
 mod kept;
 mod known;
 
@@ -75,6 +76,29 @@ pub async fn send_changes(
     now: &State,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
+    send_changes_with(before, now, None, out).await
+}
+
+/// Like [`send_changes`], given the descriptions of both states: only what differs is read.
+pub async fn send_described_changes(
+    before: &mut (dyn AsyncRead + Send + Unpin),
+    (now, description): (&State, &mut (dyn AsyncRead + Send + Unpin)),
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), Error> {
+    let ((blocks, read), unseen) = (block::channel(), Progress::new());
+    let own = Kept::current(block::Reader::new(read));
+    tokio::select! {
+        done = send_changes_with(Before::Described(before), now, Some(own), out) => done,
+        never = block::read(blocks, description, &unseen) => match never {},
+    }
+}
+
+async fn send_changes_with(
+    before: Before<'_>,
+    now: &State,
+    own: Option<Kept>,
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), Error> {
     let (blocks, made) = block::channel();
     let now = now.clone();
     let place = now.view.volume().display().to_string();
@@ -89,7 +113,7 @@ pub async fn send_changes(
         }
     };
     let known = known.map_err(|error| Error::io(&place, "open the previous state", error))?;
-    let compare = spawn_blocking("compare volumes", move || compare::changes(known, &now, blocks));
+    let compare = spawn_blocking("compare volumes", move || compare::changes(known, &now, own, blocks));
     let work = async { tokio::join!(compare, block::write(made, out, &unseen)) };
     let (compared, written) = match described {
         None => work.await,
@@ -126,7 +150,27 @@ pub async fn receive_changes(
 
 /// Describes a state to a sender that does not have it. Half of a broken transfer counts as live.
 pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<(), Error> {
-    describe_with(state, None, out).await
+    describe_with(state, None, None, out).await
+}
+
+/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent map to
+/// `map`, and reads only what has changed since `earlier`, which is such a map or empty.
+pub async fn describe_since(
+    state: State,
+    earlier: &mut (dyn AsyncRead + Send + Unpin),
+    map: &mut (dyn AsyncWrite + Send + Unpin),
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), Error> {
+    let ((old_blocks, old), (new_blocks, new), unseen) = (block::channel(), block::channel(), Progress::new());
+    let place = state.view.volume().display().to_string();
+    let maps = Some((block::Reader::new(old), block::Writer::new(new_blocks))).filter(|_| !state.live);
+    let work = async { tokio::join!(describe_with(state, None, maps, out), block::write(new, map, &unseen)) };
+    let (described, written) = tokio::select! {
+        done = work => done,
+        never = block::read(old_blocks, earlier, &unseen) => match never {},
+    };
+    written.map_err(|error| Error::io(place, "write extent map", error))?;
+    described
 }
 
 /// Reads what has changed in a volume since the last time, and keeps the checksums beside its files. What is then
@@ -138,7 +182,7 @@ pub async fn remember(state: State) -> Result<(), Error> {
     let next = spawn_blocking("open checksums", move || Next::begin(&directory)).await?;
     let Next { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
-    let done = describe_with(state, Some((kept, settled)), &mut file).await;
+    let done = describe_with(state, Some((kept, settled)), None, &mut file).await;
     if done.is_err() {
         // Half of them would only take space.
         let removed = spawn_blocking("remove checksums", move || describe::remove(&volume)).await?;
@@ -150,6 +194,7 @@ pub async fn remember(state: State) -> Result<(), Error> {
 async fn describe_with(
     state: State,
     next: Option<(Kept, i64)>,
+    maps: Option<(block::Reader, block::Writer)>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
     let (blocks, made) = block::channel();
@@ -160,7 +205,7 @@ async fn describe_with(
             Some((kept, settled)) => (kept, Some(settled)),
             None => (Kept::open(state.view.volume()), None),
         };
-        describe::describe(&state, known, block::Writer::new(blocks))
+        describe::describe(&state, known, maps, block::Writer::new(blocks))
     });
     let (described, written) = tokio::join!(describe, block::write(made, out, &unseen));
     let described = described?;
@@ -174,7 +219,7 @@ pub async fn is_same(one: State, other: State) -> Result<bool, Error> {
     let compare = move || -> io::Result<bool> {
         // Nobody receives the changes, so the first one ends the comparison.
         let (blocks, _) = block::channel();
-        match compare::changes(Known::Tree(KnownTree::open(&one, &other)?), &other, blocks) {
+        match compare::changes(Known::Tree(KnownTree::open(&one, &other)?), &other, None, blocks) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
             done => done.map(|()| true),
         }

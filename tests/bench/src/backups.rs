@@ -1,5 +1,7 @@
 //! Export and import of a stopped container, compared with `tar` on the same files and the same disk. Nothing is compressed.
 
+mod scheduled;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
@@ -18,29 +20,43 @@ const FILL: &str = "dd if=/dev/urandom of=/data bs=1M count=200; mkdir /small; i
 /// # Errors
 /// When a step fails.
 pub fn measure(report: &mut Report) -> Result<()> {
-    println!("backups: one node, a `dir` pool");
-    let bed = Testbed::cluster(&Options::real(1))?;
+    files(report)?;
+    scheduled::measure(report)
+}
+
+/// Creates the stopped container `b`, and returns the directory of its volume.
+fn filled_container(bed: &Testbed) -> Result<String> {
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let path = |name: &str| bed.dir().join(name).to_str().map(str::to_owned).context("a plain path");
-    let [image, ours, theirs, unpacked] = ["busybox.tar.gz", "ours.tar", "theirs.tar", "unpacked"].map(path);
-    let (image, ours, theirs, unpacked) = (image?, ours?, theirs?, unpacked?);
-    basalt_tests::image::busybox(image.as_ref())?;
-    node.basalt(&["image", "import", &image, "--alias", "busybox"])?;
+    let image = bed.dir().join("busybox.tar.gz");
+    basalt_tests::image::busybox(&image)?;
+    node.basalt(&["image", "import", image.to_str().context("a plain path")?, "--alias", "busybox"])?;
     api.create("b", "busybox", None, &Value::Null)?;
     api.act("b", "start", false)?;
     node.basalt(&["exec", "b", "--", "sh", "-c", FILL])?;
     api.act("b", "stop", true)?;
     let volumes = node.dir.join("storage-pools/default/instances");
-    let volume = std::fs::read_dir(&volumes)?.next().context("the container has a volume")??.path();
-    let volume = volume.to_str().context("a plain path")?;
+    // The pool may be mounted only in the node's namespace.
+    let mut entries = std::fs::read_dir(format!("/proc/{}/root{}", node.holder(), volumes.display()))?;
+    let volume = volumes.join(entries.next().context("the container has a volume")??.file_name());
+    volume.to_str().map(str::to_owned).context("a plain path")
+}
+
+/// Times a step. What the step before has left to write must not count.
+fn synced(step: &dyn Fn() -> Result<()>) -> Result<Vec<f64>> {
+    host::run(&["sync"])?;
+    timed(step)
+}
+
+fn files(report: &mut Report) -> Result<()> {
+    println!("backups: one node, a `dir` pool");
+    let bed = Testbed::cluster(&Options::real(1))?;
+    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let path = |name: &str| bed.dir().join(name).to_str().map(str::to_owned).context("a plain path");
+    let (ours, theirs, unpacked) = (path("ours.tar")?, path("theirs.tar")?, path("unpacked")?);
+    let volume = &filled_container(&bed)?;
 
     let (mut exports, mut packs) = (Vec::new(), Vec::new());
     let (mut imports, mut unpacks) = (Vec::new(), Vec::new());
-    // What the step before has left to write must not count for the next one.
-    let synced = |step: &dyn Fn() -> Result<()>| {
-        host::run(&["sync"])?;
-        timed(step)
-    };
     for _ in 0..ROUNDS {
         for file in [&ours, &theirs] {
             host::try_run(&["rm", "-f", file]);

@@ -17,6 +17,7 @@ use basalt_storage::image::rules::{METADATA, TEMPLATES};
 use basalt_storage::shift::Unshift;
 use basalt_storage::volume::ROOTFS;
 use basalt_storage::{Error, Progress, Store, TreeView, disk};
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::part::{Out, Part};
@@ -51,7 +52,7 @@ pub struct Export {
 impl Export {
     /// Writes the file to `out`, chunk by chunk. Nobody may change the volume meanwhile, apart from what is written to its
     /// present state if that is no part of the file. `progress` counts bytes of its files.
-    pub async fn write(self, store: &Store, out: mpsc::Sender<Vec<u8>>, progress: &Progress) -> Result<(), Error> {
+    pub async fn write(self, store: &Store, out: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
         let (chunks, made) = mpsc::channel(DEPTH);
         let write = self.parts(store, chunks, progress);
         let (written, passed) = tokio::join!(write, pass(made, out));
@@ -60,7 +61,7 @@ impl Export {
         written
     }
 
-    async fn parts(self, store: &Store, chunks: mpsc::Sender<Vec<u8>>, progress: &Progress) -> Result<(), Error> {
+    async fn parts(self, store: &Store, chunks: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
         let failed = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
         let (index, compression) = (self.index, self.compression);
         let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
@@ -89,7 +90,7 @@ impl Export {
 }
 
 /// Passes the chunks on. Ends with an error when the receiver is gone.
-async fn pass(mut made: mpsc::Receiver<Vec<u8>>, out: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+async fn pass(mut made: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
     while let Some(chunk) = made.recv().await {
         match tokio::time::timeout(TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}

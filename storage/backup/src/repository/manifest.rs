@@ -83,12 +83,14 @@ pub struct Manifest {
     pub(super) disk: Option<u64>,
     pub(super) changes: Parts,
     pub(super) description: Parts,
+    #[serde(default)]
+    pub(super) extent_map: Parts,
 }
 
 impl Manifest {
     pub(super) fn new(saved: Saved, subject: Value) -> Self {
-        let (disk, changes, description) = Default::default();
-        Manifest { format: FORMAT, saved, subject, disk, changes, description }
+        let (disk, changes, description, extent_map) = Default::default();
+        Manifest { format: FORMAT, saved, subject, disk, changes, description, extent_map }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, Error> {

@@ -15,9 +15,10 @@ use crate::store::WHAT;
 const BUFFER: usize = 1 << 20;
 /// The longest time in seconds that a run may take: two weeks.
 const LONGEST_RUN: u64 = 14 * 86_400;
-/// What the names of parts begin with: of changes, and of a description.
+/// What the names of parts begin with: of changes, of a description, and of an extent map.
 pub(super) const CHANGES: char = 'c';
 pub(super) const DESCRIPTION: char = 'd';
+const EXTENT_MAP: char = 'e';
 
 /// A volume state to back up.
 #[derive(Debug, Clone)]
@@ -66,18 +67,16 @@ impl Repository {
     }
 
     async fn draft(&self, source: &Source, all: &[Saved], progress: &Progress) -> Result<Draft, Error> {
-        let directory = manifest::data(source.series, source.guid);
-        let (base, changes) = self.changes(source, all, &directory, progress).await?;
-        let described = self.describe(source, &directory, progress).await?;
-        let saved = Saved {
-            at: source.at,
-            guid: source.guid,
-            base: base.map(|base| base.saved.guid),
-            bytes: changes.stored + described.stored,
-        };
+        let bases = bases(all, &self.damaged(source.series, all).await?, source.at);
+        // A full backup trusts nothing that an earlier one has recorded.
+        let previous = all.last().filter(|_| !bases.is_empty());
+        let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
+        let (base, changes) = Box::pin(self.changes((source, description), all, &bases, progress)).await?;
+        let bytes = changes.stored + description.stored + extent_map.stored;
+        let saved = Saved { at: source.at, guid: source.guid, base, bytes };
         let mut manifest = Manifest::new(saved, source.subject.clone());
         manifest.disk = delta::disk_size(source.state.clone()).await?;
-        (manifest.changes, manifest.description) = (changes, described);
+        (manifest.changes, manifest.description, manifest.extent_map) = (changes, description, extent_map);
         Ok(Draft { series: source.series, manifest })
     }
 
@@ -133,16 +132,15 @@ impl Repository {
     /// Stores what has changed since the best base that can be used; without one, everything.
     async fn changes(
         &self,
-        source: &Source,
+        (source, description): (&Source, Parts),
         all: &[Saved],
-        directory: &str,
+        bases: &[&Saved],
         progress: &Progress,
-    ) -> Result<(Option<Manifest>, Parts), Error> {
-        let damaged = self.damaged(source.series, all).await?;
-        for base in bases(all, &damaged, source.at) {
+    ) -> Result<(Option<Guid>, Parts), Error> {
+        for base in bases {
             let failed = match self.base(source.series, all, base.guid).await {
-                Ok(found) => match self.compare(source, Some(&found), directory, progress).await? {
-                    Ok(changes) => return Ok((Some(found), changes)),
+                Ok(found) => match self.compare((source, description), &found, progress).await? {
+                    Ok(changes) => return Ok((Some(base.guid), changes)),
                     Err(error) => error,
                 },
                 Err(error) if error.kind() == ErrorKind::Invalid => error,
@@ -150,9 +148,15 @@ impl Repository {
             };
             let error = basalt_runtime::chain(&failed);
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
-            self.store.clear(directory).await?;
+            self.remove_streams(source.series, source.guid, &[CHANGES]).await?;
         }
-        Ok((None, self.compare(source, None, directory, progress).await??))
+        let (mut changes, stored) = tokio::io::duplex(BUFFER);
+        // Dropping the stream ends it.
+        let sent = async move { delta::send_changes(Before::Nothing, &source.state, &mut changes).await };
+        let name = stream(source.series, source.guid, CHANGES);
+        let (stored, sent) = tokio::join!(self.store(&name, stored, progress), sent);
+        let parts = stored?;
+        sent.map(|()| (None, parts))
     }
 
     /// Returns the manifest of a backup on which others can build. If anything of it or below it is missing, they cannot: nobody
@@ -176,48 +180,53 @@ impl Repository {
     /// Stores how the state differs from the base. The inner error says that the base may be the reason why that fails.
     async fn compare(
         &self,
-        source: &Source,
-        base: Option<&Manifest>,
-        directory: &str,
+        (source, description): (&Source, Parts),
+        base: &Manifest,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
-        let (mut changes, stored) = tokio::io::duplex(BUFFER);
-        let (described, mut description) = tokio::io::duplex(BUFFER);
-        let compared = async move {
-            let before = match base {
-                None => Before::Nothing,
-                Some(_) => Before::Described(&mut description),
-            };
-            // Dropping the stream ends it.
-            delta::send_changes(before, &source.state, &mut changes).await
-        };
-        let loaded = async {
-            match base {
-                None => Ok(()),
-                Some(base) => {
-                    let name = format!("{}/{DESCRIPTION}", manifest::data(source.series, base.saved.guid));
-                    self.load(&name, base.description, described).await
-                }
-            }
-        };
-        let name = format!("{directory}/{CHANGES}");
-        let (stored, loaded, compared) = tokio::join!(self.store(&name, stored, progress), loaded, compared);
+        let [(mut changes, stored), (old, mut before), (new, mut now)] = [BUFFER; 3].map(tokio::io::duplex);
+        let name = |guid, kind| stream(source.series, guid, kind);
+        let (stored, loaded, reloaded, compared) = tokio::join!(
+            async { self.store(&name(source.guid, CHANGES), stored, progress).await },
+            async { self.load(&name(base.saved.guid, DESCRIPTION), base.description, old).await },
+            // Read back, as a description need not fit into memory.
+            async { self.load(&name(source.guid, DESCRIPTION), description, new).await },
+            async move { delta::send_described_changes(&mut before, (&source.state, &mut now), &mut changes).await },
+        );
         // Whichever fails first takes the others along: the cause is what the place says.
         let parts = stored?;
+        reloaded?;
         match loaded {
             Err(error) if error.kind() != ErrorKind::Invalid => Err(error),
             loaded => Ok(loaded.and(compared).map(|()| parts)),
         }
     }
 
-    async fn describe(&self, source: &Source, directory: &str, progress: &Progress) -> Result<Parts, Error> {
-        let (mut description, stored) = tokio::io::duplex(BUFFER);
-        let described = async move { delta::describe(source.state.clone(), &mut description).await };
-        let name = format!("{directory}/{DESCRIPTION}");
-        let (stored, described) = tokio::join!(self.store(&name, stored, progress), described);
-        let parts = stored?;
-        described?;
-        Ok(parts)
+    /// Stores the description and the extent map.
+    async fn describe(
+        &self,
+        source: &Source,
+        previous: Option<&Saved>,
+        progress: &Progress,
+    ) -> Result<(Parts, Parts), Error> {
+        let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] = [BUFFER; 3].map(tokio::io::duplex);
+        let name = |guid, kind| stream(source.series, guid, kind);
+        let load = async move {
+            let Some(previous) = previous else { return Ok(()) };
+            let parts = self.manifest(source.series, previous).await?.extent_map;
+            self.load(&name(previous.guid, EXTENT_MAP), parts, loaded).await
+        };
+        let (description, map, loaded, described) = tokio::join!(
+            async { self.store(&name(source.guid, DESCRIPTION), description, progress).await },
+            async { self.store(&name(source.guid, EXTENT_MAP), map, progress).await },
+            load,
+            async move { delta::describe_since(source.state.clone(), &mut old_map, &mut new_map, &mut out).await },
+        );
+        if let Err(error) = loaded {
+            tracing::info!(series = %source.series, %error, "cannot use the extent map of the previous backup");
+        }
+        let parts = (description?, map?);
+        described.map(|()| parts)
     }
 
     /// Whether the description of a backup is still there.
@@ -254,13 +263,23 @@ impl Repository {
         let needed = of(newest);
         let before = all.iter().rfind(|saved| saved.guid != newest).map(|saved| of(saved.guid)).unwrap_or_default();
         for saved in before.iter().filter(|saved| !needed.contains(saved)) {
-            let directory = manifest::data(series, saved.guid);
-            for name in self.store.list(&directory).await?.iter().filter(|name| name.starts_with(DESCRIPTION)) {
-                self.store.remove(&format!("{directory}/{name}")).await?;
-            }
+            self.remove_streams(series, saved.guid, &[DESCRIPTION, EXTENT_MAP]).await?;
         }
         Ok(())
     }
+
+    async fn remove_streams(&self, series: VolumeId, guid: Guid, kinds: &[char]) -> Result<(), Error> {
+        let directory = manifest::data(series, guid);
+        for name in self.store.list(&directory).await?.iter().filter(|name| name.starts_with(kinds)) {
+            self.store.remove(&format!("{directory}/{name}")).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What the names of all parts of a stream begin with.
+fn stream(series: VolumeId, guid: Guid, kind: char) -> String {
+    format!("{}/{kind}", manifest::data(series, guid))
 }
 
 /// The second in which a state was named: the ids of snapshots begin with the time.

@@ -1,8 +1,10 @@
 //! Compresses a new image and passes it to the image store.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
 
 use basalt_model::image::Compression;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
 /// Size of the chunks that are passed to the image store; at most eight are queued.
@@ -11,17 +13,23 @@ const CHUNK: usize = 256 << 10;
 /// Passes data from the blocking thread to the image store, in chunks.
 #[derive(Debug)]
 pub struct ChunkWriter {
-    chunks: mpsc::Sender<Vec<u8>>,
-    chunk: Vec<u8>,
+    chunks: mpsc::Sender<Bytes>,
+    chunk: BytesMut,
+    /// Chunks that are reused once the receiver has dropped them: new memory costs a fault for each page.
+    sent: VecDeque<Bytes>,
 }
 
 impl ChunkWriter {
-    pub fn new(chunks: mpsc::Sender<Vec<u8>>) -> Self {
-        ChunkWriter { chunks, chunk: Vec::with_capacity(CHUNK) }
+    pub fn new(chunks: mpsc::Sender<Bytes>) -> Self {
+        ChunkWriter { chunks, chunk: BytesMut::with_capacity(CHUNK), sent: VecDeque::new() }
     }
 
     fn send(&mut self) -> io::Result<()> {
-        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK));
+        let free = self.sent.iter().rposition(Bytes::is_unique).and_then(|at| self.sent.remove(at));
+        let mut next = free.map_or_else(|| BytesMut::with_capacity(CHUNK), BytesMut::from);
+        next.clear();
+        let chunk = std::mem::replace(&mut self.chunk, next).freeze();
+        self.sent.push_back(chunk.clone());
         self.chunks.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 

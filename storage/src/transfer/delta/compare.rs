@@ -25,7 +25,12 @@ use crate::{TreeView, disk};
 const STRIDE: u64 = 16 << 20;
 
 /// Writes how a state differs from what the receiver has; nothing if it does not.
-pub(super) fn changes(known: Known, now: &State, blocks: mpsc::Sender<io::Result<Vec<u8>>>) -> io::Result<()> {
+pub(super) fn changes(
+    known: Known,
+    now: &State,
+    own: Option<Kept>,
+    blocks: mpsc::Sender<io::Result<Vec<u8>>>,
+) -> io::Result<()> {
     let mut out = match known {
         Known::Nothing => Writer::new(blocks),
         Known::Tree(_) | Known::Described(_) => Writer::holding(blocks),
@@ -34,7 +39,7 @@ pub(super) fn changes(known: Known, now: &State, blocks: mpsc::Sender<io::Result
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !now.live };
     let kept = match &known {
-        Known::Described(_) => Kept::open(view.volume()),
+        Known::Described(_) => own.unwrap_or_else(|| Kept::open(view.volume())),
         Known::Nothing | Known::Tree(_) => Kept::NOTHING,
     };
     let mut comparison = Comparison { packer, known, kept, same: 0, directories: Vec::new() };

@@ -102,6 +102,8 @@ pub(super) struct Differences<'a> {
     whole: bool,
     earlier: Earlier<'a>,
     at: u64,
+    /// The current run of data in the file. Finding its end takes time in proportion to its length.
+    data: Option<(u64, u64)>,
     piece: Vec<u8>,
     same: u64,
     /// The first difference, once it was looked for.
@@ -110,7 +112,7 @@ pub(super) struct Differences<'a> {
 
 impl<'a> Differences<'a> {
     pub(super) fn new(file: File, size: u64, earlier: Earlier<'a>, whole: bool) -> Self {
-        Differences { file, size, whole, earlier, at: 0, piece: Vec::new(), same: 0, first: None }
+        Differences { file, size, whole, earlier, at: 0, data: None, piece: Vec::new(), same: 0, first: None }
     }
 
     /// Whether there are none. To be called before [`write`](Self::write).
@@ -160,7 +162,10 @@ impl<'a> Differences<'a> {
             let mine = match &mut self.earlier {
                 Earlier::Sums(_, Some(kept)) => next_piece(kept, self.size)?,
                 Earlier::Empty | Earlier::File(..) | Earlier::Sums(_, None) => {
-                    next_data(&self.file, self.at, self.size)?.map(|(start, _)| start)
+                    if self.data.is_none_or(|(_, end)| end <= self.at) {
+                        self.data = next_data(&self.file, self.at, self.size)?;
+                    }
+                    self.data.map(|(start, _)| start)
                 }
             };
             let theirs = self.earlier.next_data(self.at, self.size)?;

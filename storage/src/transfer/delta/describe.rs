@@ -9,14 +9,16 @@ use basalt_runtime::ignore_missing;
 
 use super::State;
 use super::content::{PIECE, read, sum};
+use super::extent_map::ExtentMap;
 use super::kept::Kept;
 use super::known::{Version, attributes, is_apart};
+use crate::btrfs::extents::Extents;
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
 use crate::sparse::is_zero;
 use crate::transfer::CHECKSUMS;
-use crate::transfer::block::Writer;
+use crate::transfer::block::{Reader, Writer};
 use crate::transfer::pack::{Packer, describe as describe_entry};
 use crate::transfer::record::Record;
 use crate::{TreeView, disk, filesystem};
@@ -45,8 +47,14 @@ pub(super) fn remove(volume: &Path) -> io::Result<()> {
     ignore_missing(Tree::open(volume)?.remove(CHECKSUMS))
 }
 
-/// Describes a state. With `settled`, for the next time: files that were changed since get no checksums.
-pub(super) fn describe(state: &State, (kept, settled): (Kept, Option<i64>), mut out: Writer) -> io::Result<()> {
+/// Describes a state. With `settled`, for the next time: files that were changed since get no checksums. `maps` are the
+/// earlier and the new [`ExtentMap`].
+pub(super) fn describe(
+    state: &State,
+    (kept, settled): (Kept, Option<i64>),
+    maps: Option<(Reader, Writer)>,
+    mut out: Writer,
+) -> io::Result<()> {
     let view = &state.view;
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !state.live };
@@ -54,7 +62,7 @@ pub(super) fn describe(state: &State, (kept, settled): (Kept, Option<i64>), mut 
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if path.as_os_str().is_empty() || is_apart(path) { Ok(()) } else { describer.entry(path, node, visit) }
     })?;
-    describer.disk(view)?;
+    describer.disk(view, maps)?;
     Record::Last.write(&mut out)?;
     out.end()
 }
@@ -81,19 +89,26 @@ impl Describer<'_> {
         }
         match self.kept.find(path, found) {
             Some(known) => known.copy_sums(self.packer.out),
-            None => sums(&node.reopen(true, false, false)?, found.size, self.packer.out),
+            None => sums(&node.reopen(true, false, false)?, found.size, None, self.packer.out),
         }
     }
 
-    fn disk(&mut self, view: &TreeView) -> io::Result<()> {
+    fn disk(&mut self, view: &TreeView, maps: Option<(Reader, Writer)>) -> io::Result<()> {
         let Some((path, size)) = disk::image(view)? else { return Ok(()) };
         Record::Disk(size).write(self.packer.out)?;
         if !self.version(attributes(&path)?.as_ref())? {
             return Ok(());
         }
+        if let Some(maps) = maps
+            && let Some(extents) = Extents::open(&path)?
+        {
+            let mut map = ExtentMap::new(extents, maps);
+            sums(&File::open(path)?, size, Some(&mut map), self.packer.out)?;
+            return map.end();
+        }
         match self.kept.disk((&path, size))? {
             Some(known) => known.copy_sums(self.packer.out),
-            None => sums(&File::open(path)?, size, self.packer.out),
+            None => sums(&File::open(path)?, size, None, self.packer.out),
         }
     }
 
@@ -114,17 +129,23 @@ impl Describer<'_> {
 }
 
 /// Writes the checksum of each piece that is not all zeros.
-fn sums(file: &File, size: u64, out: &mut Writer) -> io::Result<()> {
+fn sums(file: &File, size: u64, mut map: Option<&mut ExtentMap>, out: &mut Writer) -> io::Result<()> {
     let (mut at, mut piece) = (0, Vec::new());
-    while let Some((start, _)) = next_data(file, at, size)? {
-        let start = start - start % PIECE as u64;
-        let length = PIECE.min(usize::try_from(size - start).unwrap_or(PIECE));
-        read(file, start, length, &mut piece, false)?;
-        if !is_zero(&piece) {
-            out.put(&(start / PIECE as u64 + 1).to_le_bytes())?;
-            out.put(&sum(&piece))?;
+    while let Some((start, end)) = next_data(file, at, size)? {
+        for start in (start - start % PIECE as u64..end).step_by(PIECE) {
+            let length = PIECE.min(usize::try_from(size - start).unwrap_or(PIECE));
+            at = start + length as u64;
+            let mut compute =
+                || read(file, start, length, &mut piece, false).map(|()| (!is_zero(&piece)).then(|| sum(&piece)));
+            let checksum = match &mut map {
+                Some(map) => map.sum(start..at, compute)?,
+                None => compute()?,
+            };
+            if let Some(checksum) = checksum {
+                out.put(&(start / PIECE as u64 + 1).to_le_bytes())?;
+                out.put(&checksum)?;
+            }
         }
-        at = start + length as u64;
     }
     out.put(&0u64.to_le_bytes())
 }

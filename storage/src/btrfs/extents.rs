@@ -1,0 +1,96 @@
+//! Identifies the content of a part of a file without reading it.
+//!
+//! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life of
+//! the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{IFlags, ioctl_getflags, syncfs};
+
+use super::call::{self, Item, number};
+use crate::filesystem;
+
+/// In a search, the tree of the open file.
+const OWN_TREE: u64 = 0;
+/// The kind of a `struct btrfs_file_extent_item`.
+const EXTENT_DATA: u32 = 108;
+/// Inline data is at most one sector.
+const LARGEST_INLINE: u64 = 64 << 10;
+/// Bytes of the file whose extents are in memory at once.
+const WINDOW: u64 = 256 << 20;
+
+/// The extents of a file that nobody changes.
+pub(crate) struct Extents {
+    file: File,
+    inode: u64,
+    filesystem: [u8; 16],
+    /// Extents that start before this offset have been loaded.
+    loaded: u64,
+    pending: VecDeque<Extent>,
+}
+
+struct Extent {
+    range: Range<u64>,
+    /// Transaction, address, and the position in the file of the extent's first byte. `None` for inline data.
+    identity: Option<[u64; 3]>,
+}
+
+impl Extent {
+    /// `None` for a hole and for preallocated space.
+    fn parse(Item { offset, content }: &Item) -> Option<Self> {
+        const REGULAR: u8 = 1;
+        const PREALLOCATED: u8 = 2;
+        match (content.get(20).copied(), [0, 21, 37, 45].map(|at| number(content, at))) {
+            (Some(PREALLOCATED), _) | (Some(REGULAR), [_, Some(0), ..]) => None,
+            (Some(REGULAR), [Some(transaction), Some(address), Some(skipped), Some(length)]) => Some(Extent {
+                range: *offset..offset.saturating_add(length),
+                identity: Some([transaction, address, offset.wrapping_sub(skipped)]),
+            }),
+            _ => Some(Extent { range: *offset..offset.saturating_add(LARGEST_INLINE), identity: None }),
+        }
+    }
+}
+
+impl Extents {
+    /// `None` if the file is not on Btrfs or is written in place (`nodatacow`), or if this process may not search its tree.
+    pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
+        let file = File::open(path)?;
+        let found = file.metadata()?;
+        if !found.is_file()
+            || !filesystem::is_btrfs(path)?
+            || ioctl_getflags(&file)?.contains(IFlags::NOCOW)
+            || call::items(&file, OWN_TREE, found.ino(), EXTENT_DATA, 0..=0).is_err()
+        {
+            return Ok(None);
+        }
+        // Unwritten data has no extents, and the number of an uncommitted transaction may be used again after a crash.
+        syncfs(&file)?;
+        let filesystem = call::filesystem_id(&file)?;
+        Ok(Some(Extents { file, inode: found.ino(), filesystem, loaded: 0, pending: VecDeque::new() }))
+    }
+
+    /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
+    pub(crate) fn identify(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+        while self.loaded < end {
+            let items =
+                call::items(&self.file, OWN_TREE, self.inode, EXTENT_DATA, self.loaded..=self.loaded + WINDOW - 1)?;
+            self.pending.extend(items.iter().filter_map(Extent::parse));
+            self.loaded += WINDOW;
+        }
+        while self.pending.front().is_some_and(|extent| extent.range.end <= start) {
+            self.pending.pop_front();
+        }
+        let mut numbers = vec![start, end];
+        for Extent { range, identity } in self.pending.iter().take_while(|extent| extent.range.start < end) {
+            let Some(identity) = identity else { return Ok(None) };
+            numbers.extend(identity);
+            numbers.extend([range.start.max(start), range.end.min(end)]);
+        }
+        Ok(Some(numbers.into_iter().flat_map(u64::to_le_bytes).chain(self.filesystem).collect()))
+    }
+}
