@@ -246,6 +246,7 @@ fn single_files(options: Options) {
     let (owner, node, dir) = (&bed.nodes[0].name, bed.nodes.last().unwrap(), bed.dir().display());
     run(node, &format!("create c --empty --target {owner}"));
     run(node, &format!("storage volume create default v --target {owner}"));
+    run(node, "storage volume attach default v c /srv/data");
     let write = |text: &str| {
         std::fs::write(format!("{dir}/note"), text).unwrap();
         run(node, &format!("file push -p {dir}/note c/etc/app/note"));
@@ -262,6 +263,7 @@ fn single_files(options: Options) {
         "storage volume file pull default v/s1/note -",
         "storage volume file pull default v/note - --snapshot s1",
         "backup file pull nas c /etc/app/note -",
+        "backup file pull nas c /srv/data/note -",
         "backup file pull nas default/v note -",
     ] {
         assert_eq!(run(node, line), "first", "{line}");

@@ -1,6 +1,6 @@
 //! Backup targets for the API, and the instances and volumes that are made of what they hold.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,8 +154,8 @@ impl Port for NodeBackupTargets {
     async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError> {
         let open = async {
             let (repository, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-            let root = Mount { path: "/".into(), within: PathBuf::new(), backup: Some((series, saved.guid)) };
-            Ok::<_, PortError>(Arc::new(Browser::new(repository, [root])))
+            let index = index(&repository, series, &saved).await.map_err(reported)?;
+            Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::all((series, saved.guid), &index))))
         };
         self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
     }

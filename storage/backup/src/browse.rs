@@ -12,6 +12,7 @@ use basalt_port::files::{FileAttributes, FileError, FileKind};
 use basalt_runtime::chain;
 use basalt_storage::Guid;
 use basalt_storage::catalog::{Content, Entry};
+use basalt_types::backup_file::Index;
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::OnceCell;
 
@@ -29,6 +30,26 @@ pub struct Mount {
     pub within: PathBuf,
     /// The backup of the volume; `None` if it was left out.
     pub backup: Option<(VolumeId, Guid)>,
+}
+
+impl Mount {
+    /// Returns the disks of the instance in a backup, or the only volume.
+    pub fn all(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
+        let devices = index.config.container.iter().flat_map(|instance| &instance.expanded_devices);
+        let disks = devices.filter(|(_, device)| device.get("type").is_some_and(|kind| kind == "disk"));
+        let attached = disks.filter_map(|(name, device)| {
+            let saved = index.volumes.iter().find(|volume| volume.devices.contains(name));
+            let id = saved.and_then(|volume| volume.id.split_once('.'));
+            Some(Mount {
+                path: Path::new("/").join(device.get("path")?),
+                // The source of a volume is NAME or NAME/PATH. The root disk has none.
+                within: Path::new(device.get("source")?).iter().skip(1).collect(),
+                backup: id.and_then(|(series, guid)| series.parse().ok().zip(guid.parse().ok())),
+            })
+        });
+        let root = Mount { path: "/".into(), within: PathBuf::new(), backup: Some(backup) };
+        std::iter::once(root).chain(attached).collect()
+    }
 }
 
 /// An open backup. Each volume is read when it is first needed.
@@ -102,7 +123,7 @@ impl Browser {
         let ((mount, files), rest) = mounts.min_by_key(|(_, rest)| rest.iter().count()).ok_or(FileError::NotFound)?;
         let files = files.get_or_try_init(|| self.files(mount)).await?;
         let mut entry = &files.root;
-        for name in mount.within.iter().chain(rest).filter(|name| *name != ".") {
+        for name in mount.within.iter().chain(rest) {
             entry = entry.entries().ok_or(FileError::NotDir)?.get(name.as_bytes()).ok_or(FileError::NotFound)?;
         }
         Ok((files.clone(), entry.clone()))

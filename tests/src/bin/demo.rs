@@ -58,6 +58,7 @@ fn up(directory: &Path) -> Result<()> {
     heading("Starting three hosts: namespaces on one bridge, each with its own agent");
     let mut options = Options::real(3);
     options.host_link = true;
+    options.arguments.extend(["--backup-keys".to_owned(), directory.display().to_string()]);
     options.storage.clear();
     let no_ovn = facility::ovn();
     options.ovn = no_ovn.is_none();
@@ -71,6 +72,7 @@ fn up(directory: &Path) -> Result<()> {
     hot_plug(first, directory)?;
     share_volume(first)?;
     back_up(first, directory)?;
+    restore_file(first, directory)?;
     let vm = vm_image(first, directory)?;
     let mut running = 3 + usize::from(vm);
     match no_ovn {
@@ -232,6 +234,22 @@ fn back_up(node: &Node, directory: &Path) -> Result<()> {
     show(node, &["start", "c1-again"])?;
     shell("c1-again", "cat /root/letter")?;
     show(node, &["delete", "--force", "c1-again"])
+}
+
+/// Backs up a container to a backup target, and restores one file from there.
+fn restore_file(node: &Node, directory: &Path) -> Result<()> {
+    heading("Backing up c1 to an encrypted backup target, and restoring a single deleted file");
+    let run = |line: &str| show(node, &line.split(' ').collect::<Vec<_>>());
+    std::fs::create_dir(directory.join("nas")).context("create the directory of the backup target")?;
+    let directory = directory.display();
+    run(&format!("backup key {directory}/nas.key"))?;
+    run(&format!("backup target create nas dir path={directory}/nas --target {}", node.name))?;
+    run("backup run nas c1")?;
+    run("exec c1 -- rm /root/letter")?;
+    run("backup file list nas c1 /root")?;
+    run(&format!("backup file pull nas c1 /root/letter {directory}/letter"))?;
+    run(&format!("file push {directory}/letter c1/root/"))?;
+    run("exec c1 -- cat /root/letter")
 }
 
 /// Kills the leader and brings it back; `running` instances have an address before.
