@@ -209,7 +209,7 @@ async fn another_server_brings_no_snapshots_that_the_project_blocks() {
         let (from, to) = (format!("{all}/a"), format!("{all}?project=lab"));
         source.done(source.post(&format!("{from}/snapshots"), json!({"name": "s0"})).await).await;
         let post = json!({"name": "a", "source": {"type": "migration"}});
-        let [_, received] = copy("pull", [&near, &far], (&from, json!({"name": "a"})), (&to, post)).await;
+        let [_, received] = copy("push", [&near, &far], (&from, json!({"name": "a"})), (&to, post)).await;
         assert!(received.err.contains("restricted.snapshots"), "{received:?}");
     }
 }

@@ -199,8 +199,8 @@ fn networks(state: &ClusterState, project: &ProjectName) -> u64 {
 }
 
 /// Whether a storage volume counts towards a resource of a project. One that could not be made takes no space, and nobody has
-/// asked for what a lost member has kept.
-fn counts(volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
+/// asked for what a lost member has kept, until they edit or attach it.
+fn counts(state: &ClusterState, volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
         Resource::DiskIn(pool) => volume.pool == *pool,
@@ -215,8 +215,11 @@ fn counts(volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
         | Resource::Snapshots
         | Resource::VirtualMachines => false,
     };
-    let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready) && volume.origin != Origin::Abandoned;
-    is_limited && volume.project == *project && is_there
+    let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready);
+    let is_adopted = || {
+        state.feature_level >= LEVEL_10 && (volume.generation.0 > 1 || state.instances_with(volume).next().is_some())
+    };
+    is_limited && volume.project == *project && is_there && (volume.origin != Origin::Abandoned || is_adopted())
 }
 
 /// Returns the storage volumes of a project that count towards a resource.
@@ -225,7 +228,7 @@ fn volumes<'a>(
     project: &'a ProjectName,
     resource: &'a Resource,
 ) -> impl Iterator<Item = &'a Volume> {
-    state.volumes.values().filter(move |volume| counts(volume, project, resource))
+    state.volumes.values().filter(move |volume| counts(state, volume, project, resource))
 }
 
 /// Returns what a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only the larger one
@@ -238,7 +241,7 @@ fn added(
 ) -> Option<u64> {
     let source = stored::predecessor(state, volume);
     let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
-    let source = source.filter(|source| counts(source, &volume.project, resource));
+    let source = source.filter(|source| counts(state, source, &volume.project, resource));
     Some(volume.size()?.saturating_sub(source.and_then(Volume::size).unwrap_or_default()).saturating_mul(copies))
 }
 

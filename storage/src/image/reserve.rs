@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basalt_runtime::spawn_blocking;
 
-use crate::{Error, filesystem};
+use crate::Error;
 
 /// The reserve is a tenth of the disk, up to this many bytes.
 const LARGEST: u64 = 1 << 30;
@@ -16,10 +16,10 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Checks that `bytes` more can be written to a directory without using the reserve.
 pub(super) async fn check(directory: &Path, bytes: u64) -> Result<(), Error> {
     let (place, directory) = (directory.display().to_string(), directory.to_owned());
-    let space = spawn_blocking("measure image store", move || filesystem::space(&directory)).await?;
+    let space = spawn_blocking("measure image store", move || rustix::fs::statvfs(&directory)).await?;
     let space = space.map_err(|error| Error::io(&place, "measure", error))?;
-    let reserve = (space.total / 10).min(LARGEST);
-    if space.used.saturating_add(bytes) <= space.total - reserve {
+    let reserve = (space.f_blocks.saturating_mul(space.f_frsize) / 10).min(LARGEST);
+    if space.f_bavail.saturating_mul(space.f_frsize) >= reserve.saturating_add(bytes) {
         return Ok(());
     }
     let step = format!("images must leave {}MiB free: delete unused images, or enlarge the disk", reserve >> 20);

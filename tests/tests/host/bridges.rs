@@ -151,7 +151,7 @@ fn interface_limits_are_enforced() {
 fn interfaces_cannot_forge_addresses() {
     require!(facility::containers());
     let lab = Lab::new();
-    let b = lab.launch("b", &Value::Null);
+    let b = lab.launch("b", &json!({"ipv4.address": "10.77.5.10"}));
     let own = json!({"ipv4.address": "10.77.5.9", "security.ipv4_filtering": "true", "limits.ingress": "1Gbit"});
     let a = lab.launch("a", &own);
     assert_eq!(a, IpAddr::from([10, 77, 5, 9]), "DHCP works with the filter");
@@ -166,6 +166,17 @@ fn interfaces_cannot_forge_addresses() {
         Ok(pings("10.77.5.9") && pings("10.77.5.66"))
     })
     .unwrap();
+
+    // A project imposes its filters and limits on running guests.
+    let restrict = |config: Value| lab.run("PATCH", "/1.0/projects/default", &json!({"config": config}));
+    restrict(json!({"restricted": "true", "restricted.devices.nic.filtering": "required",
+        "restricted.devices.nic.limit": "1Gbit"}));
+    wait::until_true("the project's filter and limit apply", TIMEOUT, || {
+        Ok(lab.rules("basalt_ports").contains("limit rate over") && !pings("10.77.5.66"))
+    })
+    .unwrap();
+    restrict(json!({"restricted": "false"}));
+    wait::until_true("they end with the restriction", TIMEOUT, || Ok(pings("10.77.5.66"))).unwrap();
 
     let alone = json!({"security.port_isolation": "true"});
     lab.set("a", &alone);

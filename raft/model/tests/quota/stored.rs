@@ -164,3 +164,26 @@ fn backups_are_limited() {
     state.apply(&Command::Backup(BackupCommand::Delete { volume, id: id(1) })).unwrap();
     state.apply(&back_up(2)).unwrap();
 }
+
+#[test]
+fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
+    let mut state = begun(LEVEL_10);
+    let kept = Volume { origin: Origin::Abandoned, ..volume("kept") };
+    for command in
+        [profile(&[], &ROOT), bound(&[("limits.disk", "10MiB")]), create(1, &[]), with_snapshots(&kept, Vec::new())]
+    {
+        state.apply(&command).unwrap();
+    }
+    let grow = VolumeCommand::Update {
+        id: kept.id,
+        expect: None,
+        description: String::new(),
+        config: map(&[("size", "90MiB")]),
+    };
+    refused(&mut state, &Command::Volume(grow), "limits.disk", &["100MiB"]);
+    let mut spec = Box::new(spec(&[]));
+    spec.devices
+        .insert("old".into(), map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "kept")]));
+    let attach = InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expect: None, spec };
+    refused(&mut state, &Command::Instance(attach), "limits.disk", &["15MiB"]);
+}

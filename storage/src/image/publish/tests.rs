@@ -213,3 +213,20 @@ async fn invalid_volumes_are_refused() {
     assert!(store.list().await.unwrap().is_empty());
     assert_eq!(std::fs::read_dir(dir.path().join("images")).unwrap().count(), 0, "no upload is left");
 }
+
+#[tokio::test]
+async fn a_publication_that_does_not_fit_ends() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    let (from, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    std::fs::create_dir(from.path().join("rootfs")).unwrap();
+    std::fs::write(from.path().join("rootfs/large"), vec![7; 8 << 20]).unwrap();
+    if let Err(error) = mount(Some("none"), small.path(), Some("tmpfs"), MsFlags::empty(), Some("size=2m")) {
+        basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
+        return;
+    }
+    let (store, view) = (ImageStore::new(small.path()), TreeView::new(from.path().to_owned(), None, None));
+    let ended = store.publish(&HostRunner, view, publication(Compression::None), &Progress::new()).await;
+    let left = std::fs::read_dir(small.path()).unwrap().count();
+    umount2(small.path(), MntFlags::MNT_DETACH).unwrap();
+    assert_eq!((ended.unwrap_err().kind(), left), (ErrorKind::NoSpace, 0));
+}
