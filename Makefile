@@ -105,9 +105,11 @@ deep: ## one part of the second tier of tests: PART=name, or the one that is mos
 	@tests/progress.sh 15 $(CARGO) build --release $(ALL) $(PROGRAMS)
 	@$(new_seed); BASALT_BIN_DIR=$(TARGET)/release tests/deep.py run $(PART)
 
-fuzz: ## any input against the devices of microVMs, for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
+fuzz: ## any input against the devices of microVMs and the storage parsers, each for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
 	@# Without a sanitizer, the stable compiler will do.
 	cd node/vmm && $(CARGO) fuzz run --sanitizer none devices -- -max_total_time=$(or $(SECONDS),600) -timeout=10
+	cd storage && for target in tar btrfs transfer; do $(CARGO) fuzz run --sanitizer none $$target -- \
+	    -max_total_time=$(or $(SECONDS),600) -timeout=10 -rss_limit_mb=512 || exit; done
 
 compat: ## writes the results of the last tests into the table of clients in node/docs/clients.md
 	@$(CARGO) build -q $(ALL) --bins --test suites

@@ -16,8 +16,9 @@ use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::image::ImageFiles;
+use crate::volume::raised_size;
 use crate::{
-    Accounting, Attached, Build, Built, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point, Progress,
+    Accounting, Attached, Build, Built, Content, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point, Progress,
     Selection, TreeView,
 };
 
@@ -41,6 +42,18 @@ impl Store {
     pub fn new(driver: Arc<impl Volumes + Snapshots + Images + Streams + 'static>) -> Self {
         let (volumes, snapshots, images) = (driver.clone(), driver.clone(), driver.clone());
         Store { volumes, snapshots, images, streams: driver, native: None }
+    }
+
+    /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.
+    pub async fn recover(&self, from: VolumeId, selection: &Selection, to: &NewVolume) -> Result<Attached, Error> {
+        match self.streams.copy(from, selection, to, &Progress::new()).await {
+            Err(Error::Invalid { what, .. }) if what == "size" && to.content == Content::Files => {
+                let size = raised_size(self.volumes.usage(from).await?.max(to.size.unwrap_or(0)));
+                tracing::warn!(volume = %to.id, size, "the recovered files exceed their size: raising their limit");
+                self.streams.copy(from, selection, &NewVolume { size: Some(size), ..*to }, &Progress::new()).await
+            }
+            copied => copied,
+        }
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn begin(
     {
         return Ok(false);
     }
-    let error = match copy(ctx, view, state, place, to).await {
+    let error = match copy(ctx, view, (state, is_lost), place, to).await {
         Ok(has) => return Ok(has),
         Err(error) => error,
     };
@@ -55,7 +55,7 @@ pub(crate) async fn begin(
 async fn copy(
     ctx: &Context,
     view: &ClusterState,
-    state: Option<SnapshotId>,
+    (state, is_lost): (Option<SnapshotId>, bool),
     (store, pool): (&Store, &PoolName),
     to: &NewVolume,
 ) -> Result<bool, Error> {
@@ -74,6 +74,11 @@ async fn copy(
         taken.last().filter(|_| at_once || state.is_some()).map_or(Point::Now, |newest| Point::Snapshot(*newest));
     let mut snapshots = original::snapshots(view, to.id);
     snapshots.retain(|(snapshot, _)| taken.contains(snapshot));
-    store.streams.copy(id, &Selection { point, snapshots }, to, &Progress::new()).await?;
+    let selection = Selection { point, snapshots };
+    if is_lost {
+        store.recover(id, &selection, to).await?;
+    } else {
+        store.streams.copy(id, &selection, to, &Progress::new()).await?;
+    }
     Ok(true)
 }

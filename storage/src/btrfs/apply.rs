@@ -54,6 +54,7 @@ impl Changes {
         let (path, tree) = (self.allowed(command.path(Attribute::Path)?)?, &self.tree);
         match command.kind {
             Kind::Write => return write(self.file(path)?, command),
+            Kind::Flags => Ok(()),
             Kind::Allocate => return punch(self.file(path)?, command),
             Kind::Truncate => return self.file(path)?.set_len(command.number(Attribute::Size)?),
             Kind::Clone => return self.clone_range(path, command),

@@ -7,7 +7,6 @@ use std::path::Path;
 use basalt_model::VolumeId;
 
 use super::Inner;
-use super::trees::allocated;
 use crate::{Content, Error, NewVolume, filesystem};
 
 /// The limits of a file system, each for all files in one directory. Everything here blocks.
@@ -65,14 +64,6 @@ impl Inner {
             return Err(Error::invalid("size", format!("must be at least {used} bytes, the size of the content")));
         }
         limits.set_limit(directory, Some(size)).map_err(failed)
-    }
-
-    /// Bytes that a volume holds, with those that it shares with others.
-    pub(super) fn referenced(&self, id: VolumeId) -> Result<u64, Error> {
-        let directory = self.volume(id);
-        let counted = self.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
-        let used = counted.and_then(|counted| counted.map_or_else(|| allocated(&directory), Ok));
-        used.map_err(|error| self.failed("measure volume", error))
     }
 
     /// See [`Limits::adjust`]. If it fails, the next call tries again.

@@ -11,6 +11,7 @@ use basalt_runtime::{CommandRunner, spawn_blocking};
 
 use super::cancellation::Cancellation;
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
+use super::trees::allocated;
 use super::{Base, DirStore, Inner};
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
@@ -266,6 +267,14 @@ impl Inner {
         disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &format!("image {fp}"))?;
         // The stamp marks the volume as complete, so its content must be on disk first.
         trees.sync_copies(temp).map_err(failed)
+    }
+
+    /// Bytes that a volume holds, with those that it shares with others.
+    fn referenced(&self, id: VolumeId) -> Result<u64, Error> {
+        let directory = self.volume(id);
+        let counted = self.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
+        let used = counted.and_then(|counted| counted.map_or_else(|| allocated(&directory), Ok));
+        used.map_err(|error| self.failed("measure volume", error))
     }
 
     /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.

@@ -131,6 +131,15 @@ async fn full_volume(store: &Store) -> Result<(), Error> {
     assert!((0..1000).any(|number| write(number).is_err()), "the limit holds");
     store.snapshots.take(volume, taken).await?;
     assert!(store.volumes.usage(volume).await? > 8 << 20, "the limit counts what snapshots share");
+    let (small, all) = (new_files(id(), Epoch(1), Some(4 << 20)), Selection::of(Point::Snapshot(taken)));
+    assert_eq!(
+        store.streams.copy(volume, &all, &small, &Progress::new()).await.unwrap_err().kind(),
+        ErrorKind::Invalid
+    );
+    let more = store.recover(volume, &all, &small).await?.root().unwrap().path.join("more");
+    std::fs::write(&more, vec![1; 1 << 20]).expect("a guest can start on what was recovered");
+    assert!(std::fs::write(&more, vec![1; 32 << 20]).is_err(), "it still has a limit");
+    store.volumes.destroy(small.id).await?;
     store.volumes.resize(volume, Some(32 << 20), Accounting::default()).await?;
     write(1001).unwrap();
     store.snapshots.restore(volume, taken).await?;

@@ -161,6 +161,7 @@ impl<'a> Player<'a> {
         let tree = self.tree;
         match command.kind {
             K::Write => apply::write(self.file(path)?, *command),
+            K::Flags => Ok(()),
             K::Allocate => apply::punch(self.file(path)?, *command),
             K::Clone => self.clone_range(command, me),
             K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),

@@ -26,11 +26,13 @@ pub enum Kind {
     End,
     /// Since version 2.
     Allocate = 22,
+    /// Flags of an inode, such as those of `chattr`; since version 2. No transfer carries them.
+    Flags,
 }
 
 impl Kind {
-    /// All that have an effect. Their numbers in a stream are one higher.
-    pub(super) const ALL: [Kind; 22] = [
+    /// All that are supported. Their numbers in a stream are one higher.
+    pub(super) const ALL: [Kind; 23] = [
         Kind::Subvolume,
         Kind::Snapshot,
         Kind::File,
@@ -53,6 +55,7 @@ impl Kind {
         Kind::Times,
         Kind::End,
         Kind::Allocate,
+        Kind::Flags,
     ];
 }
 
