@@ -20,15 +20,6 @@ use basalt_storage::Store;
 
 use crate::context::{Agent, Context};
 
-/// Takes snapshots of several volumes at one moment: see [`LockedVolumes`].
-pub async fn take_together(
-    agent: &Arc<dyn Agent>,
-    view: &ClusterState,
-    snapshots: &[(VolumeId, SnapshotId)],
-) -> Result<(), StepError> {
-    LockedVolumes::lock(agent.migration(), view, snapshots).await?.take(agent).await
-}
-
 /// Volumes of this member, each with the snapshot to take. No guest starts with them until this is dropped.
 #[derive(Debug)]
 pub struct LockedVolumes {
@@ -71,13 +62,23 @@ impl LockedVolumes {
         }
         // A volume may have been attached to another guest during the wait for the locks.
         let view = agent.migration().cluster.view();
+        let writers = self.writers(&view);
         let take = async {
+            let before = states(agent.migration(), &writers).await;
             for (store, volume, snapshot) in &self.snapshots {
                 store.snapshots.take(*volume, *snapshot).await?;
             }
-            Ok(())
+            let before = before.filter(|all| !all.contains(&State::Running));
+            Ok(before.is_some() && before == states(agent.migration(), &writers).await)
         };
-        while_paused(agent, &self.writers(&view), take).await
+        if while_paused(agent, &writers, take).await? {
+            return Ok(());
+        }
+        // A shutdown or reboot that had already begun lets a guest run.
+        for (store, volume, snapshot) in &self.snapshots {
+            store.snapshots.remove(*volume, *snapshot).await?;
+        }
+        Err(StepError::Busy("a guest did not stay paused while its volumes were captured: try again".into()))
     }
 
     /// Returns the instances that can write to the volumes, in the order of their ids.
@@ -95,13 +96,23 @@ impl LockedVolumes {
     }
 }
 
+/// Returns the state of each guest; `None` if one is unknown.
+async fn states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
+    let mut states = Vec::new();
+    for guest in guests {
+        let Some(driver) = ctx.drivers.of(guest) else { continue };
+        states.push(driver.inspect(guest.id).await.ok()?.map_or(State::Stopped, |found| found.state));
+    }
+    Some(states)
+}
+
 fn writes(view: &ClusterState, user: &Instance, volume: &Volume) -> bool {
     let attached = layout::attached_volumes(view, volume.owner, user);
     attached.iter().any(|(_, disk, found)| found.id == volume.id && !disk.readonly)
 }
 
 /// Runs `work` while these guests are paused, if they are running. The caller holds the locks of the volumes, so no other
-/// guest starts with them.
+/// guest starts with them. Must not be cancelled: the guests would stay paused until the agent restarts.
 pub async fn while_paused<T>(
     agent: &Arc<dyn Agent>,
     guests: &[&Instance],

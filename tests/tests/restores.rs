@@ -341,7 +341,7 @@ fn a_writing_container_is_saved_with_its_volume() {
     node.basalt(&["exec", "db", "--", "sh", "-c", WRITER]).unwrap();
     for text in [stderr(node, "backup run nas db", true), run(node, "info db")] {
         assert!(text.contains("default/cache (backup=false)") && text.contains("device host: host path"), "{text}");
-        assert!(!text.contains("default/data"), "{text}");
+        assert!(!text.contains("default/data") && text.contains("each backup pauses db"), "{text}");
     }
     run(node, "backup run nas db");
     let listed = run(node, "backup list nas --format csv");
@@ -385,10 +385,10 @@ fn a_writing_container_is_saved_with_its_volume() {
     assert_eq!(left.lines().count(), 1, "{left}");
 }
 
-/// The agent is killed when the first volume, the second volume and the instance appear.
+/// The agent is killed when the first volume, the second volume and the instance appear: in the target, then in the pool.
 #[test]
 #[ignore = "make deep"]
-fn a_killed_restore_of_a_group_is_complete_or_absent() {
+fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
     require!(facility::testbed());
     let (bed, _keys) = start(Options::fake(1));
     let (node, large) = (&bed.nodes[0], large_file(&bed));
@@ -399,8 +399,14 @@ fn a_killed_restore_of_a_group_is_complete_or_absent() {
         run(node, &format!("storage volume file push {large} default {volume}/large"));
         run(node, &format!("storage volume attach default {volume} db /{volume}"));
     }
-    run(node, "backup run nas db");
     let (backups, timeout) = ("/1.0/backup-targets/nas/backups", Duration::from_secs(150));
+    node.api().call("POST", backups, &serde_json::json!({"name": "db"})).unwrap();
+    for step in 1..=3 {
+        let is_reached = || Ok(std::fs::read_dir(bed.dir().join("safe/data"))?.count() >= step);
+        wait::until_true("the backup has reached the step", timeout, is_reached).unwrap();
+        node.restart().unwrap();
+    }
+    wait::until_true("the backup is complete", timeout, || Ok(node.api().get(backups)?[0].is_string())).unwrap();
     let backup = node.api().get(backups).unwrap()[0].as_str().unwrap().to_owned();
     let objects = |name: &str| -> anyhow::Result<usize> {
         let all = [node.api().get("/1.0/storage-pools/default/volumes/custom")?, node.api().get("/1.0/instances")?];
@@ -422,4 +428,24 @@ fn a_killed_restore_of_a_group_is_complete_or_absent() {
     let is_verified = || Ok(node.api().get(&format!("{backups}?recursion=1"))?[0]["verified_at"].is_string());
     wait::until_true("the scheduled trial has succeeded", timeout, is_verified).unwrap();
     assert_eq!(objects("verify-").unwrap(), 0);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_running_vm_is_saved_with_its_block_volume() {
+    require!(btrfs().or_else(facility::machines));
+    let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::real(1) });
+    let (node, large) = (&bed.nodes[0], large_file(&bed));
+    let with_disks = |script: &str| with_files(node, "*", &format!("[ $(stat -c %s $0) = {} ]; {script}", 24 * MIB));
+    run(node, "create vm --empty --vm -c limits.memory=256MiB -c security.secureboot=false -d root,size=64MiB");
+    run(node, "storage volume create default disk size=24MiB --type=block");
+    assert_eq!(with_disks(&format!("dd if={large} of=$0 bs=1M conv=notrunc,fsync; echo ok")), "ok\n");
+    run(node, "storage volume attach default disk vm");
+    run(node, "start vm");
+    assert_eq!(stderr(node, "backup run nas vm", true), "");
+    run(node, "backup restore nas vm old");
+    assert_eq!(with_disks(&format!("cmp -n {} $0 {large}; echo same", 20 * MIB)), "same\nsame\n");
+    assert!(run(node, "config show old").contains("source: old-disk"));
+    run(node, "start old");
+    assert_eq!(run(node, "list -c s --format csv"), "RUNNING\nRUNNING\n");
 }

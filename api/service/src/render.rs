@@ -125,10 +125,12 @@ pub(crate) fn on_its_way(plan: Plan, instance: &Instance, live: &Live) -> Plan {
 
 /// Converts an instance with its state and snapshots.
 pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, standby_age: Option<u64>) -> wire::Full {
+    let saved = has_scheduled_backups(view, instance).then_some(instance);
     wire::Full {
         instance: self::instance(view, instance, live.is_some()),
         backups: backups(view, instance.id),
-        not_backed_up: not_backed_up(view, instance),
+        not_backed_up: saved.map(|found| crate::saved_disks::left_out(view, found, true)).unwrap_or_default(),
+        backup_warning: saved.and_then(|found| crate::saved_disks::long_pause(view, found)),
         state: State {
             standby_age,
             standby_warnings: view.standby_warnings(instance),
@@ -138,18 +140,13 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
     }
 }
 
-/// Names the disks that scheduled backups omit, if the instance has such backups.
-fn not_backed_up(view: &StateView, instance: &Instance) -> Vec<String> {
+fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
     let key = keys::instance::BACKUPS_TARGET.name();
     let has_target = view.config_value(&instance.project, &instance.spec, key).is_some();
     let has_series = |target: &basalt_model::BackupTargetName| {
         view.series.contains_key(&(VolumeId::from(instance.id), target.clone()))
     };
-    if instance.made() && (has_target || view.backup_targets.keys().any(has_series)) {
-        crate::saved_disks::left_out(view, instance, true)
-    } else {
-        Vec::new()
-    }
+    instance.made() && (has_target || view.backup_targets.keys().any(has_series))
 }
 
 /// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the

@@ -28,6 +28,18 @@ pub(crate) fn left_out(view: &StateView, instance: &Instance, with_volumes: bool
     described.collect()
 }
 
+/// Warns if saving an instance with its volumes pauses it for a long time.
+pub(crate) fn long_pause(view: &StateView, instance: &Instance) -> Option<String> {
+    let saved = view.saved_volumes(instance);
+    let root = view.root_pool(&instance.project, &instance.spec).filter(|_| !saved.is_empty())?;
+    let mut pools = saved.iter().map(|(volume, _)| &volume.pool).chain([&root]).filter_map(|name| view.pools.get(name));
+    let (name, pool) = (&instance.name, &pools.find(|pool| !pool.kind.copies_at_once())?.name);
+    Some(format!(
+        "each backup pauses {name} until its disks in dir pool {pool} are copied: use ZFS or Btrfs, or exclude its volumes \
+         with backup=false"
+    ))
+}
+
 /// Returns the directory, file or block device of the member that a disk refers to.
 pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
     disk::SOURCE.text(properties).filter(|source| source.starts_with('/') && disk::TYPE.of(properties).is_some())

@@ -45,6 +45,9 @@ pub struct Full {
     /// Disks that its scheduled backups omit, each with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_backed_up: Vec<String>,
+    /// Set if its scheduled backups pause it for a long time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_warning: Option<String>,
     pub state: State,
     pub snapshots: Vec<Snapshot>,
 }

@@ -115,6 +115,7 @@ fn describe(full: &Full) -> Result<String> {
     for warning in &state.standby_warnings {
         line("Warning", warning)?;
     }
+    line("Backup warning", full.backup_warning.as_deref().unwrap_or_default())?;
     for disk in &full.not_backed_up {
         line("Not in backups", disk)?;
     }

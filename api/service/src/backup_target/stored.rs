@@ -107,7 +107,10 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
         wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
     });
-    outcome::warned(started, reported(left_out))
+    outcome::warned(
+        started,
+        reported(left_out).into_iter().chain(instance.and_then(|found| saved_disks::long_pause(&call.view, found))),
+    )
 }
 
 /// The member that handles the request owns what is restored.

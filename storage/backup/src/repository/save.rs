@@ -123,10 +123,11 @@ impl Repository {
         let names = self.store.list(manifest::DATA).await?;
         let series: Vec<VolumeId> =
             names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_over(*id)).collect();
+        let is_old = move |guid: Guid| now.secs().saturating_sub(begun(guid)) > LONGEST_RUN;
         for series in series {
-            self.sweep(series, |guid| now.secs().saturating_sub(begun(guid)) > LONGEST_RUN).await?;
+            self.sweep(series, is_old).await?;
         }
-        Ok(())
+        self.remove_orphans(is_over, is_old).await
     }
 
     /// Stores what has changed since the best base that can be used; without one, everything.
