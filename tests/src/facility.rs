@@ -124,7 +124,5 @@ fn missing_program(programs: &[&str]) -> Missing {
 
 /// Btrfs pools on loop devices.
 pub fn btrfs() -> Missing {
-    let absent =
-        ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|device| !std::path::Path::new(device).exists());
-    testbed().or_else(|| absent.map(|device| format!("there is no {device}")))
+    testbed().or_else(basalt_facility::missing_btrfs_pools)
 }

@@ -93,9 +93,9 @@ impl ClusterState {
         let group = self.group_of(instance);
         let lacks = |other: &&Instance| {
             let key = if !self.wants_copies(other) {
-                "replication.targets"
+                keys::instance::REPLICATION_TARGETS.name()
             } else if self.wants_failover(instance) && !self.wants_failover(other) {
-                "replication.failover"
+                keys::instance::REPLICATION_FAILOVER.name()
             } else {
                 return None;
             };

@@ -9,7 +9,7 @@ use basalt_tests::migration::{
     beside, cluster, owner, relocate, successor, wait_for_copy, wait_for_guard, wait_for_leases,
 };
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::{census, facility, require, wait};
+use basalt_tests::{census, facility, migration, require, wait};
 use serde_json::json;
 
 use crate::migration::SECOND;
@@ -168,11 +168,50 @@ fn a_kill_at_each_step_of_a_failover_mixes_no_moments() {
         kill_at(&bed, (line, Duration::from_millis(ms)), || home.lose_power()).unwrap();
         let heir = taken_over(&bed, home).unwrap();
         kill_at(&bed, ("preserving this member's data", Duration::ZERO), || home.start()).unwrap();
-        preserved(home).unwrap();
         bed.wait_online(3).unwrap();
+        preserved(home).unwrap();
         for node in bed.nodes.iter().filter(|node| node.name != heir.name) {
             assert!(census::guests(node).is_empty(), "a guest runs on {}, too", node.name);
         }
         home = heir;
     }
+}
+
+/// The next round would be due in an hour, so only the restore itself can have updated the copy.
+#[test]
+#[ignore = "make deep"]
+fn a_vm_fails_over_with_its_restored_disk_and_its_cd() {
+    require!(facility::live_migration().or_else(facility::btrfs));
+    let bed = cluster().unwrap();
+    let (home, iso) = (bed.follower().unwrap(), bed.dir().join("cd.iso"));
+    let (api, basalt) = (beside(&bed, home), |line: &str| run(home, line).unwrap());
+    let shell = |node: &Node, script: &str| {
+        migration::wait_for_agent(node, "v").unwrap();
+        let script = format!("[ -b /dev/sdb ] && [ -b /dev/sr0 ] && {script}");
+        let exec = || node.basalt(&["exec", "v", "--", "sh", "-c", &script]).map(Some);
+        wait::until("the guest has its volumes", 30 * SECOND, exec).unwrap()
+    };
+    std::fs::write(&iso, vec![b'c'; 64 << 10]).unwrap();
+    basalt("storage create fast btrfs size=4GiB");
+    migration::launch_vm(&bed, "v", home, &[&migration::SMALL[..], &["--storage", "fast"]].concat()).unwrap();
+    basalt("storage volume create fast disk --type block size=8MiB");
+    basalt(&format!("storage volume import fast {} cd", iso.display()));
+    migration::wait_for_agent(home, "v").unwrap();
+    basalt("storage volume attach fast disk v");
+    basalt("storage volume attach fast cd v");
+    shell(home, "echo good | dd of=/dev/sdb conv=fsync");
+    basalt("storage volume snapshot create fast disk good");
+    shell(home, "echo torn | dd of=/dev/sdb conv=fsync");
+    basalt("config set v replication.targets=1 replication.interval=1h replication.failover=true");
+    let has_copy = || Ok(api.get("/1.0/instances/v/state")?["standby_age"].is_u64());
+    wait::until_true("there is a copy", 60 * SECOND, has_copy).unwrap();
+    shell(home, "sync");
+    basalt("stop --force v");
+    basalt("storage volume snapshot restore fast disk good");
+    wait_for_guard(home).unwrap();
+    wait::until_true("there is a new copy", 60 * SECOND, has_copy).unwrap();
+    basalt("start v");
+    home.lose_power().unwrap();
+    let heir = successor(&bed, &api, "v", home).unwrap();
+    assert_eq!(shell(heir, "head -c 5 /dev/sdb; head -c 2 /dev/sr0"), "good\ncc");
 }

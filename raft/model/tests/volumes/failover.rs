@@ -2,12 +2,12 @@
 
 use basalt_model::command::{FailoverCommand, InstanceCommand};
 use basalt_model::failover::Round;
-use basalt_model::instance::Kind;
+use basalt_model::instance::{Intent, Kind};
 use basalt_model::level::LEVEL_9;
 use basalt_model::volume::{Volume, Work};
 use basalt_model::{Command, Epoch, Timestamp, VolumeId, testing};
 
-use crate::volumes::world::{A, B, World, begin, id, mount, pool, shot, volume};
+use crate::volumes::world::{A, B, World, begin, id, mount, pool, run, shot, volume};
 
 /// `a` and `b` share the volume `data`, which has two snapshots. Only `a` has a copy, and is guarded.
 fn sharing() -> World {
@@ -51,6 +51,9 @@ fn a_group_is_taken_over_in_one_commit() {
     assert_eq!(world.get("a").pending.move_failed.as_deref(), Some("full"));
     world.ok(take_over("a"));
     world.ok(take_over("b"));
+    for change in [run("b", Intent::Deleted), run("b", Intent::Stopped), world.attach("b", None)] {
+        world.busy(change, "is being moved");
+    }
     assert_eq!(world.volume(1).owner, A);
     let (target_epoch, snapshots, at) = (Epoch(3), [shot(1)].into(), Timestamp(9));
     world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, snapshots, at }));
