@@ -14,9 +14,7 @@
 //! Needs Linux 5.15 and `mkfs.btrfs`; `btrfs` for sending.
 
 pub mod apply;
-mod call;
 mod counted;
-pub(crate) mod extents;
 pub(crate) mod open;
 mod receive;
 mod send;
@@ -24,5 +22,6 @@ mod source;
 pub mod stream;
 mod subvolumes;
 
+use basalt_btrfs::call;
 pub(crate) use open::{grow, open, probe, remove, take, update};
 pub(crate) use source::in_files;

@@ -35,7 +35,7 @@ impl Radosgw {
         std::fs::write(directory.path().join("server.pem"), certificate.pem() + &key.serialize_pem())?;
         let output = File::create(directory.path().join("output"))?;
         let process = Command::new("nsenter")
-            .args([&netns, "unshare", "--pid", "--kill-child"])
+            .args([&netns, "setpriv", "--pdeathsig", "KILL"])
             .args(["bash", "-c", include_str!("radosgw/run.sh"), "run.sh"])
             .arg(directory.path())
             .args([&address.to_string(), KEY, SECRET])
@@ -43,8 +43,10 @@ impl Radosgw {
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn()?;
-        let server = Radosgw { url: format!("https://{address}"), netns, process, directory };
-        wait::until_true("radosgw answers", Duration::from_secs(120), || Ok(server.request("GET", "", &[]).is_ok()))
+        let mut server = Radosgw { url: format!("https://{address}"), netns, process, directory };
+        let is_decided = || Ok(server.process.try_wait()?.is_some() || server.request("GET", "", &[]).is_ok());
+        wait::until_true("radosgw answers", Duration::from_secs(120), is_decided)
+            .and_then(|()| server.request("GET", "", &[]))
             .with_context(|| std::fs::read_to_string(server.directory.path().join("output")).unwrap_or_default())?;
         Ok(server)
     }
@@ -64,7 +66,6 @@ impl Radosgw {
 
 impl Drop for Radosgw {
     fn drop(&mut self) {
-        // This ends its PID namespace, and so all daemons.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -222,12 +222,12 @@ impl Sender {
     ) -> Result<(), Error> {
         let progress = Progress::new();
         let draft = tokio::select! {
-                    draft = backup_target.save_group(source, volumes, &progress) => draft?,
-                    () = self.given_up(key, id) => {
-        backup_target.remove_incomplete(source.series, source.guid).await;
-        return Err(over(key));
-        }
-                };
+            draft = backup_target.save_group(source, volumes, &progress) => draft?,
+            () = self.given_up(key, id) => {
+                backup_target.remove_incomplete(source.series, source.guid).await;
+                return Err(over(key));
+            }
+        };
         // `None`: this member was killed right after it had completed the backup.
         let Some(draft) = draft else { return Ok(()) };
         let fresh = self.cluster.linearizable().await.map_err(|error| Error::Host {

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs Ceph's S3 server with one monitor and one OSD, which keeps its data in memory.
 #   run.sh DIRECTORY ADDRESS:PORT KEY SECRET
-# DIRECTORY contains server.pem, with the certificate and its key. Run this in a network and PID namespace of its own.
+# DIRECTORY contains server.pem, with the certificate and its key. Run this in a network namespace of its own.
 set -euo pipefail
 cd "$1"
 fsid=$(cat /proc/sys/kernel/random/uuid)
@@ -34,13 +34,15 @@ rgw frontends = beast ssl_endpoint=$2 ssl_certificate=$PWD/server.pem
 # Short pages, so that clients have to continue their listings.
 rgw max listing results = 3
 END
+# Runs a program that ends with this script, even if that is killed.
+child=(setpriv --pdeathsig KILL)
 mkdir osd
 monmaptool --create --fsid "$fsid" --addv a '[v2:127.0.0.1:3300]' monmap
 ceph-mon -i a --mkfs --monmap monmap
-ceph-mon -i a -f &
+"${child[@]}" ceph-mon -i a -f &
 ceph-osd -i 0 --mkfs --osd-uuid "$fsid" --no-mon-config
-ceph osd new "$fsid"
-ceph-osd -i 0 -f &
-radosgw-admin user create --uid test --display-name test --access-key "$3" --secret "$4"
-radosgw -f &
+"${child[@]}" ceph osd new "$fsid"
+"${child[@]}" ceph-osd -i 0 -f &
+"${child[@]}" radosgw-admin user create --uid test --display-name test --access-key "$3" --secret "$4"
+"${child[@]}" radosgw -f &
 wait -n

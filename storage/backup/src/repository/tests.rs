@@ -354,7 +354,7 @@ async fn an_interrupted_backup_or_prune_leaves_only_complete_backups() {
     for loses_reply in [false, true] {
         let (mut calls, mut done) = (2, false);
         while !done {
-            let bed = Bed::new(4, 50_000);
+            let bed = Bed::new(4, 3_000);
             let repository = bed.repository().await;
             for day in 0..3 {
                 bed.save(&repository, day).await.unwrap();

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use basalt_btrfs::extents::Extents;
 use basalt_runtime::ignore_missing;
 
 use super::State;
@@ -12,7 +13,6 @@ use super::content::{PIECE, read, sum};
 use super::extent_map::ExtentMap;
 use super::kept::Kept;
 use super::known::{Version, attributes, is_apart};
-use crate::btrfs::extents::Extents;
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;

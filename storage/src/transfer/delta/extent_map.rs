@@ -8,9 +8,10 @@
 use std::io;
 use std::ops::Range;
 
+use basalt_btrfs::extents::Extents;
+
 use super::content::{PIECE, sum};
 use super::known::Sum;
-use crate::btrfs::extents::Extents;
 use crate::transfer::block::{Reader, Writer};
 use crate::transfer::record::number;
 

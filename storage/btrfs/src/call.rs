@@ -126,25 +126,25 @@ const INFO: Opcode = opcode::read::<Info>(BTRFS, 60);
 const SET_READ_ONLY: u64 = 2;
 const IS_READ_ONLY: u64 = 1;
 /// The top directory of each subvolume has this number in it.
-pub(super) const TOP: u64 = 256;
+pub const TOP: u64 = 256;
 /// The type of a handle that consists of two numbers and a generation, and its length.
 const HANDLE: i32 = 0x4D;
 const HANDLE_LENGTH: u32 = 20;
 
 /// Makes an empty subvolume.
-pub(super) fn create(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub fn create(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
     unsafe { ioctl::ioctl(directory, Setter::<CREATE, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
 /// Removes a subvolume in which there are no others.
-pub(super) fn destroy(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub fn destroy(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
     unsafe { ioctl::ioctl(directory, Setter::<DESTROY, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
 /// Makes a copy of a subvolume that can be written, without the subvolumes in it. It is on disk afterwards.
-pub(super) fn snapshot(source: impl AsFd, directory: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub fn snapshot(source: impl AsFd, directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     let source = source.as_fd();
     let wanted =
         Snapshot { source: source.as_raw_fd().into(), transaction: 0, flags: 0, unused: [0; 4], name: padded(name)? };
@@ -168,20 +168,20 @@ fn padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
 
 /// A subvolume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Subvolume {
-    pub(super) id: u64,
-    pub(super) read_only: bool,
+pub struct Subvolume {
+    pub id: u64,
+    pub read_only: bool,
 }
 
 /// The subvolume of an open directory.
-pub(super) fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
+pub fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
     // SAFETY: this operation writes one `struct btrfs_ioctl_get_subvol_info_args`.
     let found = unsafe { ioctl::ioctl(directory, Getter::<INFO, Info>::new())? };
     Ok(Subvolume { id: found.id, read_only: found.flags & IS_READ_ONLY != 0 })
 }
 
 /// The UUID of the file system of an open file.
-pub(super) fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
+pub fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
     let mut found = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_fs_info_args`.
     unsafe { ioctl::ioctl(file, Updater::<FILESYSTEM, Filesystem>::new(&mut found))? };
@@ -189,21 +189,21 @@ pub(super) fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
 }
 
 /// Allows or forbids changes in a subvolume.
-pub(super) fn set_read_only(subvolume: impl AsFd, read_only: bool) -> io::Result<()> {
+pub fn set_read_only(subvolume: impl AsFd, read_only: bool) -> io::Result<()> {
     let flags = if read_only { SET_READ_ONLY } else { 0 };
     // SAFETY: this operation reads one `u64`.
     unsafe { ioctl::ioctl(subvolume, Setter::<SET_FLAGS, u64>::new(flags)) }.map_err(io::Error::from)
 }
 
 /// Sets the name under which streams mention a subvolume that can be written.
-pub(super) fn set_received(subvolume: impl AsFd, name: Uuid) -> io::Result<()> {
+pub fn set_received(subvolume: impl AsFd, name: Uuid) -> io::Result<()> {
     let mut received = Received { uuid: name.into_bytes(), rest: [0; 23] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_received_subvol_args`.
     unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, Received>::new(&mut received)) }.map_err(io::Error::from)
 }
 
 /// Opens a directory by the number of its subvolume and its own there. `pool` is any directory of the file system.
-pub(super) fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<OwnedFd> {
+pub fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<OwnedFd> {
     let mut handle = Handle { length: HANDLE_LENGTH, kind: HANDLE, number, subvolume, generation: 0 };
     let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
     // SAFETY: the descriptor stays open until the call returns, which reads as many bytes after the head of the handle as
@@ -216,13 +216,13 @@ pub(super) fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<O
 
 /// An item of a tree of the file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Item {
-    pub(super) offset: u64,
-    pub(super) content: Vec<u8>,
+pub struct Item {
+    pub offset: u64,
+    pub content: Vec<u8>,
 }
 
 /// The items of one kind that belong to an object.
-pub(super) fn items(
+pub fn items(
     pool: impl AsFd,
     tree: u64,
     object: u64,
@@ -270,12 +270,12 @@ fn read_items(mut found: &[u8], count: u32) -> Vec<Item> {
 }
 
 /// The number at this place of an item.
-pub(super) fn number(content: &[u8], at: usize) -> Option<u64> {
+pub fn number(content: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*content.get(at..)?.first_chunk()?))
 }
 
 /// Has the space of each subvolume counted, and returns when that is done. It may take minutes.
-pub(super) fn count_space(pool: impl AsFd) -> io::Result<()> {
+pub fn count_space(pool: impl AsFd) -> io::Result<()> {
     let mut control = QuotaControl { command: 1, status: 0 };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_quota_ctl_args`.
     unsafe { ioctl::ioctl(&pool, Updater::<CONTROL_QUOTAS, QuotaControl>::new(&mut control))? };
@@ -284,20 +284,20 @@ pub(super) fn count_space(pool: impl AsFd) -> io::Result<()> {
 }
 
 /// Has the space of each subvolume counted again, in the background.
-pub(super) fn recount_space(pool: impl AsFd) -> io::Result<()> {
+pub fn recount_space(pool: impl AsFd) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_quota_rescan_args`, which is eight numbers.
     unsafe { ioctl::ioctl(pool, Setter::<RECOUNT, [u64; 8]>::new([0; 8])) }.map_err(io::Error::from)
 }
 
 /// Most bytes in a subvolume; by default, any number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Limit {
-    pub(super) referenced: Option<u64>,
-    pub(super) exclusive: Option<u64>,
+pub struct Limit {
+    pub referenced: Option<u64>,
+    pub exclusive: Option<u64>,
 }
 
 /// Limits the bytes in a subvolume. `pool` must be another one: a subvolume that is full refuses it.
-pub(super) fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
+pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()> {
     // All bits mean that there is none.
     let [referenced, exclusive] = [limit.referenced, limit.exclusive].map(|bytes| bytes.unwrap_or(u64::MAX));
     let mut limit = QuotaLimit { id: subvolume, flags: 3, referenced, exclusive, rest: [0; 2] };
@@ -306,7 +306,7 @@ pub(super) fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Re
 }
 
 /// Removes what is counted of a subvolume. Newer kernels do that themselves when it is gone, and refuse this before.
-pub(super) fn forget_space(pool: impl AsFd, subvolume: u64) -> io::Result<()> {
+pub fn forget_space(pool: impl AsFd, subvolume: u64) -> io::Result<()> {
     let group = QuotaGroup { create: 0, id: subvolume };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_create_args`.
     unsafe { ioctl::ioctl(pool, Setter::<CHANGE_GROUP, QuotaGroup>::new(group)) }.map_err(io::Error::from)

@@ -10,10 +10,10 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, syncfs};
 
-use super::call::{self, Item, number};
-use crate::filesystem;
+use crate::call::{self, Item, number};
 
 /// In a search, the tree of the open file.
 const OWN_TREE: u64 = 0;
@@ -25,7 +25,8 @@ const LARGEST_INLINE: u64 = 64 << 10;
 const WINDOW: u64 = 256 << 20;
 
 /// The extents of a file that nobody changes.
-pub(crate) struct Extents {
+#[derive(Debug)]
+pub struct Extents {
     file: File,
     inode: u64,
     filesystem: [u8; 16],
@@ -34,6 +35,7 @@ pub(crate) struct Extents {
     pending: VecDeque<Extent>,
 }
 
+#[derive(Debug)]
 struct Extent {
     range: Range<u64>,
     /// Transaction, address, and the position in the file of the extent's first byte. `None` for inline data.
@@ -58,11 +60,11 @@ impl Extent {
 
 impl Extents {
     /// `None` if the file is not on Btrfs or is written in place (`nodatacow`), or if this process may not search its tree.
-    pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
+    pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let file = File::open(path)?;
         let found = file.metadata()?;
         if !found.is_file()
-            || !filesystem::is_btrfs(path)?
+            || fstatfs(&file)?.filesystem_type() != BTRFS_SUPER_MAGIC
             || ioctl_getflags(&file)?.contains(IFlags::NOCOW)
             || call::items(&file, OWN_TREE, found.ino(), EXTENT_DATA, 0..=0).is_err()
         {
@@ -75,7 +77,7 @@ impl Extents {
     }
 
     /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
-    pub(crate) fn identify(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+    pub fn identify(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
         while self.loaded < end {
             let items =
                 call::items(&self.file, OWN_TREE, self.inode, EXTENT_DATA, self.loaded..=self.loaded + WINDOW - 1)?;

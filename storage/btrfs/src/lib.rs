@@ -1,0 +1,10 @@
+//! The kernel's interface to Btrfs: subvolumes, quotas, and the extents of files.
+//!
+//! **Invariants.** Each system call has a safe wrapper. All functions block.
+//!
+//! **Failure.** Errors are those of the kernel. Most calls need `CAP_SYS_ADMIN`.
+//!
+//! **Not here.** Pools and streams: see `basalt_storage::btrfs`.
+
+pub mod call;
+pub mod extents;
