@@ -104,9 +104,13 @@ impl Resource {
         matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Memory)
     }
 
-    /// Whether use can rise without a check: by an upgrade, or when a failed operation brings back what it was to replace.
+    /// Whether use can rise without a check: by an upgrade, when a failed operation brings back what it was to replace, or
+    /// when the default project inherits the images of a removed one.
     fn may_be_exceeded(&self) -> bool {
-        matches!(self, Resource::Backups | Resource::Disk | Resource::DiskIn(_) | Resource::Snapshots)
+        matches!(
+            self,
+            Resource::Backups | Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Snapshots
+        )
     }
 
     fn text(&self, amount: u64) -> String {

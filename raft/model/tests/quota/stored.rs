@@ -74,9 +74,11 @@ fn a_shared_image_counts_for_the_tenant_that_added_it() {
     let to = ProjectName::new("q").unwrap();
     state.apply(&Command::Project(ProjectCommand::Rename { name: p(), to: to.clone() })).unwrap();
     assert_eq!(quota::remaining(&state, &to, &Resource::Images), Some(1 << 20));
+    state.projects.get_mut(&ProjectName::default_project()).unwrap().config = map(&[("limits.images", "1MiB")]);
     state.apply(&Command::Project(ProjectCommand::Remove(to))).unwrap();
     let left = state.images.get(&shared("a").id()).unwrap();
     assert_eq!((&left.tenant, left.auto_update), (&None, false));
+    assert_eq!(invariant::check(&state), Vec::<String>::new(), "the default project may exceed its limit");
 }
 
 #[test]
