@@ -175,7 +175,7 @@ impl Client {
     pub async fn read_file(&self, tree: &Tree, file: &str) -> Result<RemoteFile> {
         let mut call = self.call(Method::GET, path(tree, file));
         if matches!(tree, Tree::Backup { .. }) {
-            // The member may have to read the whole backup first.
+            // The member may have to read the entire backup first.
             call = call.deadline(TRANSFER);
         }
         let doing = call.doing();
