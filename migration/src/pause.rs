@@ -145,14 +145,33 @@ pub async fn while_paused<T>(
 
 /// Resumes the guests that a killed agent left paused.
 pub async fn resume_all(ctx: &Context) {
-    let Ok(notes) = std::fs::read_dir(directory(ctx)) else { return };
-    let left = notes.flatten().filter_map(|note| note.file_name().to_string_lossy().parse().ok());
-    for id in left.collect::<Vec<InstanceId>>() {
+    for id in marked(ctx) {
         // Another member may already have requested snapshots for a standby copy.
         let _lock = ctx.paused.lock(id).await;
         tracing::info!(instance = %id, "resuming the guest: a snapshot was interrupted");
         resume(ctx, id).await;
     }
+}
+
+/// Thaws the containers that a killed agent left frozen, and that no other member can take over. This needs no quorum, so
+/// the view may be stale: the markers stay for [`resume_all`].
+pub async fn thaw_containers(ctx: &Context) {
+    let view = ctx.cluster.view();
+    for id in marked(ctx) {
+        let Some(guest) = view.instances.get(&id).filter(|guest| guest.spec.kind == Kind::Container) else { continue };
+        let may_run = !guest.is_guarded() && !view.is_fenced(ctx.me) && guest.run.intent != Intent::Frozen;
+        let _lock = ctx.paused.lock(id).await;
+        if let Some(driver) = ctx.drivers.of(guest).filter(|_| may_run)
+            && let Err(error) = driver.resume(id).await
+        {
+            tracing::debug!(instance = %id, %error, "cannot thaw the container yet");
+        }
+    }
+}
+
+fn marked(ctx: &Context) -> Vec<InstanceId> {
+    let notes = std::fs::read_dir(directory(ctx)).into_iter().flatten().flatten();
+    notes.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
 }
 
 fn directory(ctx: &Context) -> PathBuf {

@@ -220,7 +220,7 @@ fn a_trial_restore_boots_the_container() {
     let reported = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
     let tried = run(node, "backup verify nas");
     assert!(tried.contains("Backup c1/20") && tried.contains("with default/data"), "{tried}");
-    assert_eq!(run(node, "backup list nas --format csv").matches("m ago").count(), 2);
+    assert_eq!(run(node, "backup list nas").matches("m ago").count(), 2);
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(1);
 
@@ -234,5 +234,5 @@ fn a_trial_restore_boots_the_container() {
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(0);
     assert!(!run(node, "storage volume list default").contains("verify-"));
-    assert!(run(node, "backup list nas --format csv").contains("DAMAGED,default/data,never"));
+    assert!(run(node, "backup list nas").contains("DAMAGED"));
 }

@@ -344,9 +344,12 @@ fn a_writing_container_is_saved_with_its_volume() {
         assert!(!text.contains("default/data") && text.contains("each backup pauses db"), "{text}");
     }
     run(node, "backup run nas db");
-    let listed = run(node, "backup list nas --format csv");
+    let listed = run(node, "backup list nas --format compact,noheader");
     assert!(
-        listed.lines().count() == 2 && listed.contains(",default/data,") && listed.contains("m ago,never"),
+        listed.lines().count() == 2
+            && listed.contains("default/data")
+            && listed.contains("m ago")
+            && listed.contains("never"),
         "{listed}"
     );
 

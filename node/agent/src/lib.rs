@@ -144,6 +144,7 @@ impl Agent {
             self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
         }
         self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
+        basalt_migration::pause::thaw_containers(&self.migration).await;
         let Some(mut view) = self.catch_up().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;
         vm::resume_all(&self.migration, &view).await;

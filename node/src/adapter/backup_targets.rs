@@ -143,6 +143,9 @@ impl Port for NodeBackupTargets {
     ) -> Result<Box<dyn BackupFile>, PortError> {
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
         let index = index(&backup_target, series, &saved).await.map_err(reported)?;
+        let volumes: Vec<VolumeId> =
+            index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
+        backup_target.check_group((series, saved.guid), &volumes).await.map_err(reported)?;
         let (pools, incoming_volumes) = (Arc::clone(&self.pools), Arc::clone(&self.incoming_volumes));
         Ok(Box::new(Opened {
             index,

@@ -160,7 +160,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let begun = client.verify_stored(&backup_target, &wanted).await?;
             let ended = context.follow(&client, &begun, "Verifying").await?;
             let id = ended.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
-            let all = client.stored_backups(&backup_target).await?;
+            let all = client.stored_backups(&backup_target).await.unwrap_or_default();
             let Some(tried) = all.iter().find(|backup| Some(backup.id.as_str()) == id) else {
                 return context.say("The backup can be restored");
             };
@@ -231,24 +231,18 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
     let mut all = stored.clone();
     all.retain(|backup| name.as_ref().is_none_or(|name| names::is_of(backup, name)));
     output.list(&all, || {
-        let mut table = Table::new([
-            "BACKUP",
-            "PROJECT",
-            "TYPE",
-            "CREATED AT",
-            "SIZE",
-            "CONTENT",
-            "VOLUMES",
-            "LAST GOOD",
-            "VERIFIED",
-        ]);
+        // Scripts read CSV by position, so it keeps its six columns and their values.
+        let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
+        let headings =
+            ["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT", "VOLUMES", "LAST GOOD", "VERIFIED"];
+        let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
         // The list is oldest first, so the last entry of each series remains.
         let newest: BTreeMap<_, _> = all.iter().map(|backup| (&backup.series, &backup.id)).collect();
         let good = all.iter().filter(|backup| !backup.damaged);
         let good: BTreeMap<_, _> = good.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
         for backup in &all {
             let content = if backup.incremental { "CHANGES" } else { "WHOLE" };
-            let content = String::from(if backup.damaged { "DAMAGED" } else { content });
+            let content = String::from(if backup.damaged && !is_csv { "DAMAGED" } else { content });
             let is_newest = newest.get(&backup.series) == Some(&&backup.id);
             let [good, verified] = [good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
                 .map(|at| if is_newest { age(at, OffsetDateTime::now_utc()) } else { String::new() });

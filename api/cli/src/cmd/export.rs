@@ -25,7 +25,7 @@ pub(crate) struct Export {
     /// Exclude snapshots
     #[arg(long)]
     instance_only: bool,
-    /// Also export each attached storage volume from the same moment, as INSTANCE.DEVICE.VOLUME.tar.gz beside the file
+    /// Also export each attached storage volume from the same moment, as NAME.DEVICE.VOLUME.tar.gz beside NAME.tar.gz
     #[arg(long)]
     with_volumes: bool,
     #[command(flatten)]
@@ -120,12 +120,14 @@ async fn download_volumes(
     let listed = listed.context("the server does not support --with-volumes: export each volume separately")?;
     let volumes: Vec<AttachedVolume> = serde_json::from_value(listed.clone())?;
     let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
+    let given = file.filter(|file| !file.is_dir()).and_then(|file| file.file_name()?.to_str());
+    let stem = given.and_then(|name| name.split(".tar").next()).unwrap_or(instance);
     // Other members may have volumes of the same names.
     let location = client.instance_full(instance).await?.instance.location;
     let client = client.at(Some(location.as_str()).filter(|member| *member != "none"));
     for AttachedVolume { id, pool, name, devices } in volumes {
         let of = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
-        let prefix = format!("{instance}.{}.", devices.first().unwrap_or(&pool).replace('/', "_"));
+        let prefix = format!("{stem}.{}.", devices.first().unwrap_or(&pool).replace('/', "_"));
         let file = download(&client, (of, &id), directory, &prefix).await?;
         saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }

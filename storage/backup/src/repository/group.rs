@@ -62,6 +62,16 @@ impl Repository {
         Ok(Saved { bytes: saved.bytes + bytes, ..saved })
     }
 
+    /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. No read would ever notice that.
+    pub async fn check_group(&self, (root, guid): (VolumeId, Guid), volumes: &[VolumeId]) -> Result<(), Error> {
+        for series in volumes {
+            if self.saved(*series).await?.iter().all(|saved| saved.guid != guid) {
+                self.mark_damaged(root, guid).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume.
     pub(super) async fn damaged_groups(&self, root: VolumeId, all: &[Saved]) -> Result<BTreeSet<Guid>, Error> {
         let mut damaged = self.damaged(root, all).await?;

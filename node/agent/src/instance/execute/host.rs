@@ -38,6 +38,8 @@ pub(super) async fn perform(
         HostStep::Prepare => prepare(agent, view, instance, wanted).await,
         HostStep::Start => start(agent, (view, instance), wanted, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
+            // Whoever resumed the VM after a snapshot would discard the saved memory.
+            let _lock = agent.migration.paused.lock(instance.id).await;
             memory::suspend(&**driver(ctx, instance)?, view, instance).await
         }
         HostStep::Stop(mode) => {

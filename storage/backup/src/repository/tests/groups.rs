@@ -60,3 +60,18 @@ async fn a_group_is_complete_or_absent_after_each_call() {
     interrupt(1, false).await;
     interrupt(1, true).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_has_lost_a_volume_is_damaged() {
+    let bed = Bed::new(2, 100);
+    let repository = bed.repository().await;
+    for day in 0..2 {
+        run(&bed, &repository, day).await.unwrap();
+    }
+    repository.remove(volume(), guid(1)).await.unwrap();
+    for day in 0..2 {
+        repository.check_group((SERIES, guid(day)), &[volume()]).await.unwrap();
+    }
+    let all = repository.saved(SERIES).await.unwrap();
+    assert_eq!(Vec::from_iter(repository.damaged(SERIES, &all).await.unwrap()), [guid(1)]);
+}
