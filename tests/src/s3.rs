@@ -94,7 +94,7 @@ impl S3Store {
         self.state().refusals = refusals.to_vec();
     }
 
-    /// Answers requests for objects named `first` only once the same request for `second` has arrived.
+    /// Answers uploads and downloads of objects named `first` only once the same request for `second` has arrived.
     pub fn stall(&self, first: &'static str, second: &'static str) {
         self.state().stalled = Some((first, second));
     }
@@ -124,7 +124,8 @@ fn respond(config: &Arc<rustls::ServerConfig>, tcp: TcpStream, state: &Mutex<Sta
             let state = lock(state);
             let has_seen =
                 |name| state.requests.iter().any(|(method, path)| *method == request.method && path.ends_with(name));
-            Ok(state.stalled.is_none_or(|(first, second)| !request.path.ends_with(first) || has_seen(second)))
+            Ok(request.method == "DELETE"
+                || state.stalled.is_none_or(|(first, second)| !request.path.ends_with(first) || has_seen(second)))
         };
         let answer = match wait::until_true("a concurrent request", Duration::from_secs(25), is_released) {
             Ok(()) => answer(&request, &mut lock(state)),

@@ -30,7 +30,7 @@ osd crush chooseleaf type = 0
 osd pool default size = 1
 osd pool default pg num = 1
 rgw data = $PWD
-rgw frontends = beast ssl_endpoint=$2 ssl_certificate=$PWD/server.pem
+rgw frontends = beast tcp_nodelay=1 ssl_endpoint=$2 ssl_certificate=$PWD/server.pem
 # Short pages, so that clients have to continue their listings.
 rgw max listing results = 3
 END

@@ -263,7 +263,9 @@ impl Repository {
         let of = |guid| chain(&all, guid).unwrap_or_default();
         let needed = of(newest);
         let before = all.iter().rfind(|saved| saved.guid != newest).map(|saved| of(saved.guid)).unwrap_or_default();
-        for saved in before.iter().filter(|saved| !needed.contains(saved)) {
+        // Without its description, a backup that differs from it would pass the next trial restore.
+        let damaged = self.damaged(series, &all).await?;
+        for saved in before.iter().filter(|saved| !needed.contains(saved) && !damaged.contains(&saved.guid)) {
             self.remove_streams(series, saved.guid, &[DESCRIPTION, EXTENT_MAP]).await?;
         }
         Ok(())

@@ -517,6 +517,10 @@ async fn damage_is_remembered_and_the_next_backup_is_full() {
             assert_eq!(saved().await.last().unwrap().base, base);
             assert!(bed.restored(&repository, day).await.unwrap());
         }
+        assert!(
+            bed.target().join(manifest::data(SERIES, guid(2))).join("d000000").exists(),
+            "it can still be verified"
+        );
         flip();
         assert!(bed.restored(&repository, 2).await.unwrap() && damaged().await.is_empty(), "it was repaired");
     }
