@@ -97,7 +97,7 @@ impl LockedVolumes {
 }
 
 /// Returns the state of each guest; `None` if one is unknown.
-async fn states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
+pub(crate) async fn states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
     let mut states = Vec::new();
     for guest in guests {
         let Some(driver) = ctx.drivers.of(guest) else { continue };

@@ -36,7 +36,10 @@ pub async fn volume(
     (store, pool): (&Store, &PoolName),
     found: &FoundVolume,
 ) -> Result<(), StepError> {
-    let id = VolumeId::abandoned(found.id, found.epoch);
+    let id = VolumeId::abandoned(
+        if view.volumes.contains_key(&found.id) { scrambled(found.id) } else { found.id },
+        found.epoch,
+    );
     let is_lost = found.complete && view.was_abandoned(found.id, found.epoch);
     if !is_lost || view.volumes.contains_key(&id) || view.volume_tombstones.contains_key(&id) {
         return Ok(());
@@ -76,6 +79,13 @@ pub async fn volume(
     Ok(())
 }
 
+/// Changes the random bits of an id. [`VolumeId::abandoned`] is its own inverse, so a preserved volume that is lost in turn
+/// would otherwise get the id of its original.
+fn scrambled(id: VolumeId) -> VolumeId {
+    let (high, low) = id.0.as_u64_pair();
+    VolumeId(uuid::Uuid::from_u64_pair(high, low ^ (((high ^ low).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) | 1)))
+}
+
 /// Returns a name that no volume on this member has: an instance or volume of the same name may have been lost, too.
 fn free_name(
     view: &ClusterState,
@@ -83,7 +93,8 @@ fn free_name(
     (project, old): (&ProjectName, &str),
     epoch: Epoch,
 ) -> Result<VolumeName, StepError> {
-    let first = format!("{old}-lost-{epoch}");
+    // Names have at most 128 characters.
+    let first = format!("{old:.100}-lost-{epoch}");
     let (mut name, mut number) = (first.clone(), 1);
     loop {
         let found = VolumeName::new(name.as_str()).map_err(|why| StepError::Refused(why.to_string()))?;
@@ -100,6 +111,20 @@ mod tests {
     use basalt_model::testing;
 
     use super::*;
+
+    #[test]
+    fn a_volume_that_is_lost_again_and_again_gets_new_ids_and_valid_names() {
+        let (state, mut volume) = (ClusterState::default(), testing::volume("default", "data"));
+        volume.id = "01a2c707-49d2-76b1-8edd-a5d84c323d56".parse().unwrap();
+        let mut ids = std::collections::BTreeSet::from([volume.id]);
+        for _ in 0..30 {
+            volume.id = VolumeId::abandoned(scrambled(volume.id), Epoch(1));
+            assert!(ids.insert(volume.id) && !volume.id.is_standby());
+            volume.name =
+                free_name(&state, (&volume.pool, NodeId(1)), (&volume.project, volume.name.as_str()), Epoch(1))
+                    .unwrap();
+        }
+    }
 
     #[test]
     fn the_disks_of_two_instances_of_the_same_name_are_kept() {

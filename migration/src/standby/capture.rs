@@ -8,7 +8,7 @@ use basalt_step::StepError;
 use basalt_transfer::volume::standby::{RoundRequest, original, prepare};
 
 use crate::context::Agent;
-use crate::pause::while_paused;
+use crate::pause::{states, while_paused};
 
 /// How long some volumes stay locked during the wait for the others.
 const LOCKING: Duration = Duration::from_secs(60);
@@ -28,15 +28,13 @@ pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(
     }
     let guests = view.group_of(instance).instances;
     let take = async {
+        let before = states(ctx, &guests).await.filter(|all| !all.contains(&State::Running));
         for (store, wanted) in stores.iter().zip(&request.states) {
             store.snapshots.take(wanted.volume, wanted.state).await?;
         }
-        // A start that had begun before the pause is a reader, too.
-        for guest in &guests {
-            let Some(driver) = ctx.drivers.of(guest) else { continue };
-            if driver.inspect(guest.id).await?.is_some_and(|found| found.state == State::Running) {
-                return Err(StepError::Busy("a guest started while its volumes were captured".into()));
-            }
+        // A start or shutdown that had already begun lets a guest run.
+        if before.is_none() || before != states(ctx, &guests).await {
+            return Err(StepError::Busy("a guest did not stay paused while its volumes were captured".into()));
         }
         Ok(())
     };

@@ -187,7 +187,9 @@ fn a_vm_fails_over_with_its_restored_disk_and_its_cd() {
     let (api, basalt) = (beside(&bed, home), |line: &str| run(home, line).unwrap());
     let shell = |node: &Node, script: &str| {
         migration::wait_for_agent(node, "v").unwrap();
-        let script = format!("[ -b /dev/sdb ] && [ -b /dev/sr0 ] && {script}");
+        // Disks that are present at boot are named in any order.
+        let disk = "/dev/$(grep -lx 16384 /sys/block/sd?/size | cut -d/ -f4)";
+        let script = format!("disk={disk}; [ -b $disk ] && [ -b /dev/sr0 ] && {script}");
         let exec = || node.basalt(&["exec", "v", "--", "sh", "-c", &script]).map(Some);
         wait::until("the guest has its volumes", 30 * SECOND, exec).unwrap()
     };
@@ -199,9 +201,9 @@ fn a_vm_fails_over_with_its_restored_disk_and_its_cd() {
     migration::wait_for_agent(home, "v").unwrap();
     basalt("storage volume attach fast disk v");
     basalt("storage volume attach fast cd v");
-    shell(home, "echo good | dd of=/dev/sdb conv=fsync");
+    shell(home, "echo good | dd of=$disk conv=fsync");
     basalt("storage volume snapshot create fast disk good");
-    shell(home, "echo torn | dd of=/dev/sdb conv=fsync");
+    shell(home, "echo torn | dd of=$disk conv=fsync");
     basalt("config set v replication.targets=1 replication.interval=1h replication.failover=true");
     let has_copy = || Ok(api.get("/1.0/instances/v/state")?["standby_age"].is_u64());
     wait::until_true("there is a copy", 60 * SECOND, has_copy).unwrap();
@@ -213,5 +215,5 @@ fn a_vm_fails_over_with_its_restored_disk_and_its_cd() {
     basalt("start v");
     home.lose_power().unwrap();
     let heir = successor(&bed, &api, "v", home).unwrap();
-    assert_eq!(shell(heir, "head -c 5 /dev/sdb; head -c 2 /dev/sr0"), "good\ncc");
+    assert_eq!(shell(heir, "head -c 5 $disk; head -c 2 /dev/sr0"), "good\ncc");
 }
