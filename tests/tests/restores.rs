@@ -59,14 +59,9 @@ fn size(node: &Node, line: &str) -> u64 {
     run(node, line).trim().strip_suffix("MiB").unwrap().parse::<u64>().unwrap() * MIB
 }
 
-fn btrfs() -> facility::Missing {
-    let absent = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|device| !Path::new(device).exists());
-    facility::testbed().or_else(|| absent.map(|device| format!("there is no {device}")))
-}
-
 #[test]
 fn reflinked_files_come_back_beyond_their_limit() {
-    require!(btrfs());
+    require!(facility::btrfs());
     let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::fake(1) });
     let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
     run(node, "create c --empty -d root,size=32MiB");
@@ -109,7 +104,7 @@ fn reflinked_files_come_back_beyond_their_limit() {
 
 #[test]
 fn a_running_container_moves_by_increments_on_btrfs() {
-    require!(btrfs());
+    require!(facility::btrfs());
     let bed = Testbed::cluster(&Options { storage: "btrfs".into(), ..Options::fake(2) }).unwrap();
     let (node, other, large) = (&bed.nodes[0], &bed.nodes[1], large_file(&bed));
     run(node, &format!("create c --empty --target {}", node.name));
@@ -174,7 +169,7 @@ fn lowered(storage: &str) {
 
 #[test]
 fn a_lowered_size_is_raised_on_btrfs() {
-    require!(btrfs());
+    require!(facility::btrfs());
     lowered("btrfs");
 }
 
@@ -294,7 +289,7 @@ fn single_files(options: Options) {
 
 #[test]
 fn single_files_are_pulled_from_snapshots_and_backups() {
-    require!(btrfs());
+    require!(facility::btrfs());
     single_files(Options { storage: "btrfs".into(), ..Options::fake(2) });
 }
 
@@ -436,7 +431,7 @@ fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
 #[test]
 #[ignore = "make deep"]
 fn a_running_vm_is_saved_with_its_block_volume() {
-    require!(btrfs().or_else(facility::machines));
+    require!(facility::btrfs().or_else(facility::machines));
     let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::real(1) });
     let (node, large) = (&bed.nodes[0], large_file(&bed));
     let with_disks = |script: &str| with_files(node, "*", &format!("[ $(stat -c %s $0) = {} ]; {script}", 24 * MIB));

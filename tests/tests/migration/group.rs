@@ -112,6 +112,10 @@ pub(super) fn preserved(old: &Node) -> Result<()> {
         let lost: Vec<String> = names.filter(|name| name.contains("-lost-")).map(str::to_owned).collect();
         Ok((lost.len() == 3).then_some(lost))
     })?;
+    // Before its replica had caught up, the member may have reported itself as online too early.
+    wait::until_true("the member is online", 30 * SECOND, || {
+        Ok(old.api().get(&format!("/1.0/cluster/members/{}", old.name))?["status"] == "Online")
+    })?;
     for name in lost {
         let files = run(old, &format!("storage volume file list fast {name}"))?;
         ensure!(files.contains("late") == name.starts_with("records"), "{name}: {files}");

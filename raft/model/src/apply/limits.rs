@@ -15,7 +15,12 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, scope: &Scope) 
     match scope {
         Scope::Nothing => Ok(()),
         Scope::One(name) => state.projects.get(name).map_or(Ok(()), one),
-        Scope::Stored(name) => state.projects.get(name).map_or(Ok(()), |project| quota::check(before, state, project)),
+        Scope::Stored(name) => {
+            // A snapshot or backup of an instance may include volumes of the default project.
+            let of_volumes = Some(state.volume_project(name)).filter(|project| project != name);
+            let mut projects = of_volumes.iter().chain([name]).filter_map(|name| state.projects.get(name));
+            projects.try_for_each(|project| quota::check(before, state, project))
+        }
         Scope::Profiles(of) => {
             state.projects.values().filter(|project| state.profile_project(&project.name) == *of).try_for_each(one)
         }

@@ -1,10 +1,10 @@
 //! Images, standby copies, snapshots and backups count.
 
-use basalt_model::command::{BackupCommand, ImageCommand, VolumeCommand};
+use basalt_model::command::{BackupCommand, ImageCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::image::Image;
 use basalt_model::level::LEVEL_10;
 use basalt_model::volume::{CopyOf, Origin, Report, Volume, VolumeSnapshot, Work};
-use basalt_model::{BackupName, SnapshotId, SnapshotName, Timestamp, snapshot};
+use basalt_model::{BackupName, SnapshotId, SnapshotName, Timestamp, instance, snapshot};
 
 use super::*;
 
@@ -188,4 +188,31 @@ fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
         .insert("old".into(), map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "kept")]));
     let attach = InstanceCommand::UpdateSpec { id: InstanceId(Uuid::from_u128(1)), expect: None, spec };
     refused(&mut state, &Command::Instance(attach), "limits.disk", &["15MiB"]);
+}
+
+#[test]
+fn snapshots_of_shared_volumes_count_for_the_default_project() {
+    let (mut state, default) = (begun(LEVEL_10), ProjectName::default_project());
+    let data = Volume { project: default.clone(), ..volume("data") };
+    let (id, epoch, at) = (InstanceId(Uuid::from_u128(1)), data.epoch, Timestamp(1));
+    let mut spec = Box::new(spec(&[]));
+    let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
+    spec.devices.insert("data".into(), disk);
+    let (Instance { generation, run, .. }, phase) = (testing::instance("c1"), instance::Phase::Stopped);
+    let made = instance::Report { epoch, generation, phase, made: true, request: run.request, reason: None, at };
+    for command in [
+        bound(&[("features.storage.volumes", "false")]),
+        with_snapshots(&data, Vec::new()),
+        report(&data, Report::Ready),
+        create(1, &[]),
+        Command::Instance(InstanceCommand::Place { id, node: data.owner, epoch }),
+        Command::Instance(InstanceCommand::Report { id, report: made }),
+        Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec }),
+    ] {
+        state.apply(&command).unwrap();
+    }
+    state.projects.get_mut(&default).unwrap().config = map(&[("limits.snapshots", "0")]);
+    let VolumeSnapshot { id: new, name, expires_at, .. } = snapshot(&data, 1);
+    let take = SnapshotCommand::CreateWithVolumes { instance: id, id: new, name, at, expires_at };
+    refused(&mut state, &Command::Snapshot(take), "limits.snapshots", &["default"]);
 }
