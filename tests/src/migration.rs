@@ -25,10 +25,18 @@ pub const SMALL: [&str; 4] =
 /// If a step fails.
 pub fn cluster() -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
+    import_busybox(&bed)?;
+    Ok(bed)
+}
+
+/// Adds the image `busybox` to a cluster.
+///
+/// # Errors
+/// If a step fails.
+pub fn import_busybox(bed: &Testbed) -> Result<()> {
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
-    bed.nodes[0].basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
-    Ok(bed)
+    bed.nodes[0].basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"]).map(drop)
 }
 
 /// Makes a small virtual machine on a node and starts it, without waiting for its system.

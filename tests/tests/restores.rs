@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, image, require, wait};
+use basalt_tests::{facility, migration, require, wait};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tempfile::TempDir;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 const MIB: u64 = 1 << 20;
 
 /// A cluster with the backup target `nas`, and the directory with its key.
-fn start(options: Options) -> (Testbed, TempDir) {
+pub(crate) fn start(options: Options) -> (Testbed, TempDir) {
     let keys = tempfile::tempdir().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
     let bed = Testbed::cluster(&Options { arguments, ..options }).unwrap();
@@ -122,6 +122,9 @@ fn a_running_container_moves_by_increments_on_btrfs() {
         assert!((40 * MIB..42 * MIB).contains(&size), "{plan}");
     };
     check_plan(other);
+    let evacuation = run(node, &format!("query -X POST -d {{}} /1.0/cluster/members/{}/plan", node.name));
+    let size = serde_json::from_str::<serde_json::Value>(&evacuation).unwrap()[0]["size"].as_u64();
+    assert!(size.is_some_and(|size| (40 * MIB..42 * MIB).contains(&size)), "{evacuation}");
     let snapshots = |node: &Node| with_files(node, "pool.json", "ls -d ${0%/*}/snapshots/*/*").lines().count();
     let refused = stderr(node, &format!("move c --target {} --max-downtime 1ms", other.name), false);
     assert!(refused.contains("write rate"), "{refused}");
@@ -178,6 +181,34 @@ fn a_lowered_size_is_raised_on_btrfs() {
 fn a_lowered_size_is_raised_on_zfs() {
     require!(facility::testbed().or_else(facility::zfs));
     lowered("zfs");
+}
+
+#[test]
+fn a_backup_that_does_not_fit_prunes_and_blocks_no_other() {
+    require!(facility::testbed());
+    let (bed, keys) = start(Options::fake(1));
+    let (node, large, small) = (&bed.nodes[0], large_file(&bed), bed.dir().join("small"));
+    std::fs::create_dir(&small).unwrap();
+    // One part of the large file fits. The mount ends with the namespace of the node.
+    let mut mount = node.inside(Path::new("mount"));
+    assert!(mount.args(["-t", "tmpfs", "-o", "size=12m", "none"]).arg(&small).status().unwrap().success());
+    run(node, &format!("backup key {}", keys.path().join("small.key").display()));
+    run(node, &format!("backup target create small dir path={}", small.display()));
+    run(node, "create c --empty");
+    for _ in 0..4 {
+        run(node, "backup run small c");
+    }
+    let count = || run(node, "backup list small c --format csv").lines().count();
+    run(node, "backup target set small keep.daily=0");
+    run(node, &format!("file push {large} c/large"));
+    assert_eq!(count(), 4);
+    assert!(stderr(node, "backup run small c", false).contains("space"));
+    assert!((1..4).contains(&count()), "expired backups are removed without a success");
+
+    std::fs::File::options().write(true).open(&large).unwrap().set_len(6 * MIB).unwrap();
+    run(node, "create other --empty");
+    run(node, &format!("file push {large} other/large"));
+    run(node, "backup run small other");
 }
 
 #[test]
@@ -319,13 +350,13 @@ fn consistent(node: &Node, instance: &str, volume: &str) -> usize {
     committed
 }
 
+/// All ways to save it, in a `dir` pool. `migration::failover` runs a restored copy beside its original.
 #[test]
 fn a_writing_container_is_saved_with_its_volume() {
     require!(facility::containers());
     let (bed, keys) = start(Options::real(1));
     let (node, dir) = (&bed.nodes[0], bed.dir().display());
-    image::busybox(&bed.dir().join("busybox.tar.gz")).unwrap();
-    run(node, &format!("image import {dir}/busybox.tar.gz --alias busybox"));
+    migration::import_busybox(&bed).unwrap();
     run(node, "create busybox db -c backups.target=nas");
     for (volume, options) in [("data", "path=/srv"), ("cache", "path=/cache backup=false")] {
         run(node, &format!("storage volume create default {volume}"));
@@ -351,8 +382,6 @@ fn a_writing_container_is_saved_with_its_volume() {
     assert!(stderr(node, "backup restore nas db old", true).contains("restored as default/old-data"));
     let saved = consistent(node, "old", "old-data");
     assert_eq!(run(node, "config show old").matches("source:").count(), 1, "it shares no disk with the original");
-    run(node, "start old");
-    run(node, "exec old -- rm /srv/log");
     run(node, "backup restore nas db alone --volume default/data");
     assert_eq!(consistent(node, "old", "alone"), saved);
 
@@ -422,6 +451,10 @@ fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
         };
         wait::until_true("all or nothing is left", timeout, is_settled).unwrap();
     }
+    node.api().call("POST", &backup, &serde_json::json!({"name": "alone", "instance_only": true})).unwrap();
+    node.restart().unwrap();
+    let is_settled = || Ok(objects("alone")? == 0 || node.basalt(&["file", "list", "alone/"])?.contains("large"));
+    wait::until_true("an instance without volumes is complete or absent", timeout, is_settled).unwrap();
     run(node, "backup target set nas verify.schedule=@daily");
     let is_verified = || Ok(node.api().get(&format!("{backups}?recursion=1"))?[0]["verified_at"].is_string());
     wait::until_true("the scheduled trial has succeeded", timeout, is_verified).unwrap();

@@ -83,3 +83,25 @@ impl BackupMetrics {
         gauge.set(i64::try_from(at.secs()).unwrap_or(i64::MAX));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::backup_target::Series;
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn the_age_counts_from_the_last_success_or_else_from_the_creation() {
+        let metrics = BackupMetrics::register(&Registry::new()).unwrap();
+        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        let (source, nas) = (VolumeId::from(web.id), BackupTargetName::new("nas").unwrap());
+        web.created_at = Timestamp(5_000_000);
+        state.instances.insert(web.id, web);
+        for (newest, seconds) in [(Timestamp::NEVER, 5), (Timestamp(9_000_000), 9)] {
+            state.series.insert((source, nas.clone()), Series { newest, ..Series::new(source) });
+            metrics.set_last_success(&state, source, &nas);
+            assert_eq!(metrics.succeeded_at.with_label_values(&["nas", "default", "web"]).get(), seconds);
+        }
+    }
+}

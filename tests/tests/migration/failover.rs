@@ -8,8 +8,8 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Result, anyhow, ensure};
 use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
-use basalt_tests::migration::{beside, cluster, successor, wait_for_copy, wait_for_guard, wait_for_leases};
-use basalt_tests::testbed::{Node, Testbed};
+use basalt_tests::migration::{beside, import_busybox, successor, wait_for_copy, wait_for_guard, wait_for_leases};
+use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, facility, require, wait};
 use serde_json::{Value, json};
 
@@ -17,6 +17,7 @@ use crate::migration::container::{Container, delete_disk};
 use crate::migration::counter::last;
 use crate::migration::live::make;
 use crate::migration::{SECOND, attached, group};
+use crate::restores;
 
 impl Container {
     fn count(&self, node: &Node) -> Result<u64> {
@@ -47,15 +48,18 @@ impl Container {
     }
 }
 
+/// The container `db` of the group is also backed up and restored, before its migration and after its failover.
 #[test]
 fn failover() {
     require!(facility::containers().or_else(facility::btrfs));
-    let bed = cluster().unwrap();
+    let (bed, _keys) = restores::start(Options::real(3));
+    import_busybox(&bed).unwrap();
     let owner = bed.follower().unwrap();
     let api = beside(&bed, owner);
     api.run("PATCH", "/1.0", &json!({"config": {"cluster.offline_threshold": "5"}})).unwrap();
     let configured = Instant::now();
     group::make(&bed, owner).unwrap();
+    group::restore_beside(owner, "before").unwrap();
     group::evacuate(owner).unwrap();
     let [c, d] = [("c", "true"), ("d", "false")].map(|(name, failover)| {
         let config =
@@ -76,7 +80,7 @@ fn failover() {
     owner.lose_power().unwrap();
     let (heir, down) = c.taken_over(&bed, &api, owner).unwrap();
     assert!(down < 30 * SECOND, "{down:?}");
-    group::taken_over(&bed, owner).unwrap();
+    let group_heir = group::taken_over(&bed, owner).unwrap();
     counted(&bed).unwrap();
     fenced(&bed, &api, owner, &d);
     assert!(heir.basalt(&["exec", d.name, "--", "head", "-c", "600", "/data/count"]).unwrap().contains("\u{0}1 "));
@@ -91,6 +95,7 @@ fn failover() {
 
     bed.wait_online(3).unwrap();
     group::preserved(owner).unwrap();
+    group::restore_beside(group_heir, "after").unwrap();
     group::delete(heir).unwrap();
     wait_for_guard(heir).unwrap();
     wait_for_copy(&api, c.name).unwrap();

@@ -56,6 +56,42 @@ pub(super) fn make(bed: &Testbed, home: &Node) -> Result<()> {
     wait_for_copy(&api, "db")
 }
 
+/// Waits until a file of records grows, with none missing. Returns how many it had before.
+fn continues(name: &str, read: impl Fn() -> Result<String>) -> Result<u64> {
+    let count = || last(&read()?);
+    let before = wait::until(&format!("{name} has records"), 30 * SECOND, || count().map(Some))?;
+    wait::until_true(&format!("{name} continues"), 30 * SECOND, || Ok(count()? > before + 1))?;
+    Ok(before)
+}
+
+/// Backs up `db` to the target `nas` while it writes, and runs a restored copy on the same member.
+pub(super) fn restore_beside(home: &Node, copy: &str) -> Result<()> {
+    let (api, volume) = (home.api(), format!("{copy}-records"));
+    let records = |volume: &str| run(home, &format!("storage volume file pull fast {volume}/db -"));
+    // Each start of the program rewrites this file.
+    let start = || wait::until("db has started", 30 * SECOND, || api.read_file("db", "/root/found").map(Some));
+    let committed = continues("db", || records("records"))?;
+    let started = start()?;
+
+    run(home, "backup run nas db")?;
+    run(home, &format!("backup restore nas db {copy} --target {}", home.name))?;
+    run(home, &format!("config set {copy} replication.failover=false replication.targets=0"))?;
+    let (root, saved) = (last(&api.read_file(copy, "/root/count")?)?, last(&records(&volume)?)?);
+    ensure!(saved > committed, "{copy} has {saved} records, but more than {committed} were committed");
+    ensure!(
+        (root..=root + 1).contains(&saved),
+        "{copy} has {root} records on its root disk, and {saved} on its volume"
+    );
+
+    api.act(copy, "start", false)?;
+    run(home, &format!("exec {copy} -- rm /data/db"))?;
+    run(home, &format!("delete --force {copy}"))?;
+    run(home, &format!("storage volume delete fast {volume}"))?;
+    ensure!(continues("db", || records("records"))? >= saved, "the original has lost records");
+    ensure!(start()? == started, "the original was restarted");
+    Ok(())
+}
+
 /// Evacuates and restores the group's member, which has no other instance.
 pub(super) fn evacuate(home: &Node) -> Result<()> {
     for (action, is_home) in [("evacuate", false), ("restore", true)] {
@@ -70,9 +106,7 @@ pub(super) fn evacuate(home: &Node) -> Result<()> {
 fn check(api: &Api) -> Result<String> {
     let volume = api.get("/1.0/storage-pools/fast/volumes/custom/records")?;
     for name in NAMES {
-        let count = || last(&api.read_file(name, "/root/count")?);
-        let before = wait::until(&format!("{name} has records"), 30 * SECOND, || count().map(Some))?;
-        wait::until_true(&format!("{name} continues"), 30 * SECOND, || Ok(count()? > before + 1))?;
+        continues(name, || api.read_file(name, "/root/count"))?;
         let found = api.read_file(name, "/root/found")?;
         let counts = found.split_whitespace().map(str::parse).collect::<Result<Vec<u64>, _>>()?;
         let matches = matches!(counts[..], [root, data] if root > 0 && (root..=root + 1).contains(&data));
