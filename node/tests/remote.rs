@@ -11,7 +11,7 @@ use basalt_model::image::{Format, Image, Protocol, UpdateSource};
 use basalt_model::{Command, NodeId, testing};
 use basalt_pools::image_cache::{Fetch, ImageCache};
 use basalt_port::PortError;
-use basalt_port::remote::{Offer, RemoteImage, Remotes};
+use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
 use basalt_raft::testing::LocalCluster;
 use basalt_remote::NodeRemotes;
 use basalt_storage::image::ImageStore;
@@ -405,18 +405,22 @@ async fn redirects_are_few_and_go_nowhere_near() {
     server.put("/moved", Answer::Redirect("/image".into()));
     server.put("/loop", Answer::Redirect(format!("{}/loop", server.url())));
     server.put("/plain", Answer::Redirect(format!("http://127.0.0.1:{}/", server.port)));
-    // Refused like all that the guard knows; and nobody has this address.
-    server.put("/near", Answer::Redirect("https://192.0.2.1/image".into()));
-    server.put("/near-too", Answer::Redirect("//192.0.2.1/image".into()));
-    server.put("/file", Answer::Redirect("file:///etc/passwd".into()));
+    // A second listener of this test, at an address that the operator has not allowed.
+    host.set("images.remote_allowed_addresses", "127.0.0.1/32");
+    let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let near = listener.local_addr().unwrap();
+    server.put("/near", Answer::Redirect(format!("https://{near}/image")));
+    server.put("/near-too", Answer::Redirect(format!("//{near}/image")));
+    server.put("/file", Answer::Redirect(format!("file://{}", server.ca.display())));
     let direct = |path: &str| wanted(Protocol::Direct, &format!("{}{path}", server.url()), "");
     let error = host.fails(&direct("/loop")).await;
     assert!(error.contains("redirects"), "{error}");
-    let refused = [("/plain", "https"), ("/near", "documentation"), ("/near-too", "documentation"), ("/file", "https")];
+    let refused = [("/plain", "https"), ("/near", "loopback"), ("/near-too", "loopback"), ("/file", "https")];
     for (path, why) in refused {
         let error = host.fails(&direct(path)).await;
         assert!(error.contains(why), "{path}: {error}");
     }
+    assert!(listener.into_std().unwrap().accept().is_err(), "it was never connected to");
     // Of an address relative to the one that was asked for, too.
     server.put("/old/place/image", Answer::Redirect("../newer/image?a=b".into()));
     server.put("/old/newer/image?a=b", Answer::Redirect("../../image".into()));
@@ -438,11 +442,11 @@ async fn addresses_that_are_near_need_the_operators_word() {
     let named = wanted(Protocol::Simplestreams, &format!("https://localhost:{}", server.port), "tiny");
     assert!(host.fails(&named).await.contains("loopback"), "a name that leads there is no better");
     assert_eq!(server.asked.load(Ordering::SeqCst), before, "it was never connected to");
-    for bad in [server.url().as_str(), "https://192.0.2.1/x", "https://[::ffff:192.0.2.1]/x", "http://h", "https://u@h"]
-    {
-        assert!(host.remotes.check(bad).is_err(), "{bad}");
+    let check = |start: &str| host.remotes.check(&format!("{start}:{}", server.port));
+    for bad in ["https://127.0.0.1", "https://[::ffff:127.0.0.1]", "http://localhost", "https://u@localhost"] {
+        assert!(check(bad).is_err(), "{bad}");
     }
-    assert!(host.remotes.check("https://images.example").is_ok());
+    assert!(check("https://localhost").is_ok(), "a name is checked when it is resolved");
 }
 
 #[tokio::test]
@@ -539,4 +543,24 @@ async fn a_tenant_downloads_from_a_private_server_only_if_it_is_listed() {
     let error = host.fails(&restricted(redirected, Some(&server))).await;
     assert!(error.contains("has a private address"), "{error}");
     host.pull(&restricted(tiny(&server), Some(&server))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tenant_sends_no_image_to_a_private_server() {
+    let server = Server::start().await;
+    let host = Host::new(&server);
+    server.streams("one", 0);
+    let (_, facts) = host.pull(&tiny(&server)).await.unwrap();
+    let image = Image { fingerprint: facts.fingerprint, format: facts.format, ..testing::image("a") };
+    let target = PushTarget {
+        server: server.url(),
+        certificate: String::new(),
+        secret: "s".into(),
+        project: String::new(),
+        policy: ServerPolicy { listed: None, public_only: true },
+    };
+    let before = server.asked.load(Ordering::SeqCst);
+    let error = host.remotes.push(&image, &target, &|_| {}).await.unwrap_err().to_string();
+    assert!(error.contains("has a private address"), "{error}");
+    assert_eq!(server.asked.load(Ordering::SeqCst), before);
 }

@@ -282,8 +282,10 @@ fn with_basalt() {
         server.put("/whole.tar.gz", std::fs::read(&material.unified).unwrap());
         cli.run(&["image", "import", &format!("{}/whole.tar.gz", server.url), "--alias", "whole"]);
         assert_eq!(aliased(&bed, "whole").unwrap()["fingerprint"], sum(&material.unified).as_str());
-        let error = cli.refused(&["image", "import", "https://192.0.2.1/latest", "--alias", "x"]);
-        assert!(error.contains("documentation"), "{error}");
+        let near = ImageServer::start(&authority, &bed.nodes[0].netns, std::net::Ipv4Addr::LOCALHOST.into()).unwrap();
+        let import = ["image", "import", &format!("{}/latest", near.url), "--alias", "x"];
+        let error = bed.nodes[0].basalt(&import).unwrap_err().to_string();
+        assert!(error.contains("loopback"), "{error}");
         let error = cli.refused(&["image", "import", &format!("{}/none", server.url)]);
         assert!(error.contains("not found"), "{error}");
     });

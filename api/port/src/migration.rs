@@ -14,7 +14,7 @@ use basalt_types::backup_file::Config;
 use tokio::sync::oneshot;
 
 use crate::error::PortError;
-use crate::remote::Notify;
+use crate::remote::{Notify, ServerPolicy};
 use crate::volumes::IncomingVolume;
 
 /// What is transferred.
@@ -40,6 +40,7 @@ pub struct Peer {
     /// Secrets of its two websockets.
     pub control: String,
     pub files: String,
+    pub policy: ServerPolicy,
 }
 
 /// The websockets to the other server.

@@ -21,10 +21,10 @@ pub struct RemoteImage {
     pub policy: ServerPolicy,
 }
 
-/// The servers that a project may download from. The default adds no restriction to those of the cluster.
+/// The servers that a project may connect to. The default adds no restriction to those of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerPolicy {
-    /// The only servers that a request may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
+    /// The only servers that a download may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
     pub listed: Option<BTreeSet<String>>,
     /// Whether servers that are not listed must have public addresses.
     pub public_only: bool,
@@ -77,6 +77,7 @@ pub struct PushTarget {
     pub secret: String,
     /// Project to add the image to; empty for the server's default.
     pub project: String,
+    pub policy: ServerPolicy,
 }
 
 /// Client for image servers. Every address is checked before connecting, after redirects too.

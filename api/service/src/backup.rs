@@ -125,6 +125,7 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     let pool = owner.pool(view).ok()?;
     let mut index = index::of(view, &owner, backup, &pool).0;
     index.volumes = attached(view, backup.volume, backup.id)?;
+    index.project_created_at = view.projects.get(owner.project()).map(|project| clock::text(project.created_at));
     // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
         && let Some(member) = view.members.get(&found.owner)

@@ -1,4 +1,4 @@
-//! Backup targets: where scheduled backups go. Only administrators see them: a target holds the data of all projects.
+//! Backup targets: where scheduled backups go. Only administrators manage them: a target holds the data of all projects.
 //!
 //! ```text
 //!  create --begin: the place is there, and opens with this member's key--> record --> the leader requests backups
@@ -8,6 +8,7 @@
 pub mod stored;
 pub mod verify;
 pub mod verify_schedule;
+mod visible;
 mod volumes;
 
 use basalt_model::backup_target::{BackupTarget, BackupTargetKind, Series};

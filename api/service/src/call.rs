@@ -8,6 +8,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, Kind, StopMode};
 use basalt_model::{Applied, Command, Generation, InstanceId, NodeId, ProjectName, StateView};
 use basalt_port::clock;
+use basalt_port::remote::ServerPolicy;
 use serde_json::Map;
 
 use crate::error::Error;
@@ -80,6 +81,11 @@ impl Call {
             Ok(_) | Err(_) => return Err(missing()),
         };
         if self.who.sees(&name) { Ok(name) } else { Err(Error::NotFound(format!("Project {:?}", name.as_str()))) }
+    }
+
+    /// Returns the policy for connections to servers that the request names.
+    pub(crate) fn server_policy(&self) -> Result<ServerPolicy, Error> {
+        Ok(ServerPolicy::of(&self.view, &self.project()?, !self.who.full()))
     }
 
     /// Returns another project that a request names, if the caller may see it.

@@ -40,7 +40,13 @@ fn peer(call: &Call, field: &str, target: Target) -> Result<Peer, Error> {
         let found = secrets.remove(name).filter(|secret| !secret.is_empty());
         found.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
     };
-    let peer = Peer { operation, certificate, control: secret(CONTROL)?, files: secret(FILES)? };
+    let peer = Peer {
+        operation,
+        certificate,
+        control: secret(CONTROL)?,
+        files: secret(FILES)?,
+        policy: call.server_policy()?,
+    };
     call.ports.migrations.check(&peer)?;
     Ok(peer)
 }

@@ -6,7 +6,7 @@ use basalt_types::network::Put;
 
 use crate::call::HttpCall;
 use crate::reply::Reply;
-use crate::route::{Access, BYTES, Parameter, Route};
+use crate::route::{Access, BYTES, Feature, Parameter, Route};
 use crate::stream::files;
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::patch("/{name}", Access::Admin, patch, "Changes a backup target.").takes::<Put>().edits(),
         Route::delete("/{name}", Access::Admin, delete, "Removes a backup target. Its contents are kept.")
             .returns_nothing(),
-        Route::get("/{name}/backups", Access::Admin, stored::list, "Backups in a target, oldest first.")
+        Route::get("/{name}/backups", Access::Projects, stored::list, "Backups in a target, oldest first.")
             .lists::<wire::StoredBackup>(),
         Route::post("/{name}/backups", Access::Admin, stored::run, "Backs up an instance or a storage volume now.")
             .in_project()
@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .starts_operation(),
         Route::post(
             "/{name}/backups/{backup}",
-            Access::Admin,
+            Access::Owner(Feature::Volumes),
             stored::restore,
             "Creates an instance or storage volume from a backup.",
         )

@@ -97,6 +97,8 @@ impl Migrations for FakeMigrations {
     fn check(&self, peer: &Peer) -> Result<(), PortError> {
         if peer.operation.starts_with("http:") {
             Err(PortError::Invalid("only https is allowed".into()))
+        } else if peer.policy.public_only {
+            Err(PortError::Invalid("has a private address".into()))
         } else {
             Ok(())
         }

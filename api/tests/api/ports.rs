@@ -367,7 +367,7 @@ pub(crate) struct FakeRemotes {
     pub(crate) directory: PathBuf,
     /// Content by name, or by project and name.
     pub(crate) images: Mutex<BTreeMap<String, &'static [u8]>>,
-    /// Policy of the last look-up.
+    /// Policy of the last look-up or push.
     pub(crate) policy: Mutex<basalt_port::remote::ServerPolicy>,
     /// Names of all downloads so far, and a lock that makes downloads wait.
     pub(crate) pulls: Mutex<Vec<String>>,
@@ -424,6 +424,7 @@ impl Remotes for FakeRemotes {
     }
 
     async fn push(&self, image: &Image, target: &PushTarget, _: Notify<'_>) -> Result<(), PortError> {
+        self.policy.lock().unwrap().clone_from(&target.policy);
         let project = if target.project.is_empty() { String::new() } else { format!(" in {}", target.project) };
         let to = format!("{} to {} with {}{project}", image.fingerprint, target.server, target.secret);
         self.pulls.lock().unwrap().push(to);

@@ -108,3 +108,66 @@ async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
     client.done(client.post("/1.0/images?project=lab", body).await).await;
     assert_eq!(policy(), (true, false));
 }
+
+#[tokio::test]
+async fn the_policy_of_a_tenant_holds_for_pushes_and_copies() {
+    let world = World::of(1).await;
+    let (client, tenant) = (world.client(), tenant(&world, json!({})).await);
+    client.done(upload(&tenant, "/1.0/images", b"first".to_vec()).await).await;
+    let export = format!("/1.0/images/{}/export?project=lab", basalt_port::secret::sha256(b"first"));
+    client.done(tenant.post(&export, json!({"target": "https://far", "secret": "s"})).await).await;
+    assert!(world.remotes.policy.lock().unwrap().public_only);
+
+    world.create_on("a", false, "?project=lab").await;
+    tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();
+    let operation = format!("{},/1.0/operations/1", world.nodes[0].socket.display());
+    let secrets = json!({"control": "a", "fs": "b"});
+    for all in [VOLUMES, "/1.0/instances"] {
+        let source = json!({"type": "migration", "mode": "pull", "operation": operation, "secrets": secrets});
+        let push = json!({"name": "a", "migration": true, "target": {"operation": operation, "secrets": secrets}});
+        for (path, body) in [("", json!({"name": "b", "source": source})), ("/a", push)] {
+            let refused = tenant.post(&format!("{all}{path}?project=lab"), body).await.error(400);
+            assert!(refused.contains("has a private address"), "{all}{path}: {refused}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_lists_and_restores_only_its_own_backups() {
+    const BACKUPS: &str = "/1.0/backup-targets/nas/backups";
+    let world = World::of(1).await;
+    let client = world.client();
+    for name in ["nas", "other"] {
+        let target = json!({"name": name, "driver": "dir", "config": {"path": format!("/srv/{name}")}});
+        client.post("/1.0/backup-targets", target).await.ok();
+    }
+    let store = async |name: &str, query: &str| {
+        client.done(client.post(&format!("{BACKUPS}{query}"), json!({"name": name})).await).await;
+        client.get(BACKUPS).await.ok().as_array().unwrap().last().unwrap().as_str().unwrap().to_owned()
+    };
+    // An earlier tenant had a project of the same name.
+    client.post("/1.0/projects", json!({"name": "lab", "config": {"features.profiles": "false"}})).await.ok();
+    world.create_on("former", false, "?project=lab").await;
+    world.create("neighbour", false).await;
+    let foreign = [store("former", "?project=lab").await, store("neighbour", "").await];
+    client.done(client.delete("/1.0/instances/former?project=lab").await).await;
+    client.delete("/1.0/projects/lab").await.ok();
+
+    let tenant = tenant(&world, json!({"restricted.backups.targets": "nas", "limits.instances": "2"})).await;
+    tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "data"})).await.ok();
+    let devices = json!({"data": {"type": "disk", "pool": "default", "source": "data", "path": "/srv"}});
+    let db = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
+    client.done(tenant.post("/1.0/instances?project=lab", db).await).await;
+    let own = store("db", "?project=lab").await;
+    assert_eq!(tenant.get(BACKUPS).await.ok(), json!([own]));
+    tenant.get("/1.0/backup-targets/other/backups").await.error(404);
+
+    let restore = async |url: &str, name: &str| tenant.post(&format!("{url}?project=lab"), json!({"name": name})).await;
+    let absent = restore(&format!("{BACKUPS}/absent"), "old").await.error(404);
+    for backup in foreign {
+        assert_eq!(restore(&backup, "old").await.error(404), absent);
+    }
+    client.done(restore(&own, "old").await).await;
+    tenant.get(&format!("{VOLUMES}/old-data?project=lab")).await.ok();
+    assert!(restore(&own, "third").await.error(400).contains("limits.instances"));
+}

@@ -33,6 +33,9 @@ pub struct Index {
     /// Only in a backup target: the storage volumes that were saved with the instance.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<AttachedVolume>,
+    /// Only in a backup target: when the project was created. It distinguishes projects that have had the same name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project_created_at: Option<String>,
 }
 
 /// A storage volume that was backed up together with an instance.
@@ -50,6 +53,15 @@ pub struct AttachedVolume {
 }
 
 impl Index {
+    /// Returns the name of the project that the instance or volume was in.
+    pub fn project(&self) -> &str {
+        match (&self.config.container, &self.config.volume) {
+            (Some(instance), _) => &instance.project,
+            (None, Some(volume)) => &volume.project,
+            (None, None) => "",
+        }
+    }
+
     /// Checks that the index means no more than it says, as a stranger may have written it: a snapshot that it only names
     /// gets the configuration of the whole.
     ///

@@ -52,7 +52,7 @@ impl NodeMigrations {
                 Ok(Sockets { control: served(control), files: served(files) })
             }
             Transport::Dialled(peer) => {
-                let access = self.remotes.access(&peer.certificate).await?;
+                let access = self.remotes.access(&peer.certificate, &peer.policy).await?;
                 let open = |secret: String| {
                     let (peer, access) = (&peer, &access);
                     async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }

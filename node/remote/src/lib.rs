@@ -40,7 +40,7 @@ use basalt_model::{Cluster, ClusterState, NodeId};
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes};
+use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
 
 use crate::image_facts::facts;
 use error::Error;
@@ -64,14 +64,14 @@ impl NodeRemotes {
 
     /// Returns access to a server that presents `certificate`; if that is empty, to one with a certificate of a trusted
     /// authority.
-    pub async fn access(&self, certificate: &str) -> Result<ServerAccess, Error> {
+    pub async fn access(&self, certificate: &str, policy: &ServerPolicy) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
             tls: self.fetcher.tls(certificate).await?,
             allowed,
             proxies: Proxies::of(&view.config),
-            policy: Default::default(),
+            policy: policy.clone(),
         })
     }
 
@@ -79,7 +79,7 @@ impl NodeRemotes {
     async fn access_to(&self, wanted: &RemoteImage) -> Result<ServerAccess, Error> {
         let url = Url::parse(&wanted.source.server)?;
         guard::judge_server(&url, &wanted.policy).map_err(|why| Error::refused(&url, why))?;
-        Ok(ServerAccess { policy: wanted.policy.clone(), ..self.access(&wanted.source.certificate).await? })
+        self.access(&wanted.source.certificate, &wanted.policy).await
     }
 
     /// Checks an address before anything is connected.
@@ -145,7 +145,7 @@ impl Remotes for NodeRemotes {
     }
 
     async fn push(&self, image: &Image, target: &PushTarget, notify: Notify<'_>) -> Result<(), PortError> {
-        let access = self.access(&target.certificate).await?;
+        let access = self.access(&target.certificate, &target.policy).await?;
         let view = self.cluster.view();
         let files = self
             .image_cache

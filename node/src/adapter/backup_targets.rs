@@ -40,7 +40,7 @@ pub struct NodeBackupTargets {
     pub incoming_volumes: Arc<IncomingVolumes>,
 }
 
-/// Only administrators use targets, so they may read all of an error.
+/// Administrators may read all of an error. The API hides it from restricted clients.
 fn reported(error: Error) -> PortError {
     match error.kind() {
         ErrorKind::Host => PortError::Unavailable(chain(&error)),

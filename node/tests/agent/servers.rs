@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::extract::{self, WebSocketUpgrade};
 use basalt_lxd_migration::{NodeMigrations, Rsync};
-use basalt_model::command::VolumeCommand;
+use basalt_model::command::{ClusterCommand, VolumeCommand};
 use basalt_model::volume::{Content, Origin, Stage, Volume, VolumeSnapshot, Work};
-use basalt_model::{Cluster, PoolName, VolumeId, snapshot, testing};
+use basalt_model::{Cluster, Command, PoolName, VolumeId, snapshot, testing};
 use basalt_pools::image_cache::ImageCache;
-use basalt_port::migration::{Migrations, Payload, PayloadKind, Transport};
+use basalt_port::migration::{Migrations, Payload, PayloadKind, Peer, Transport};
+use basalt_port::remote::ServerPolicy;
 use basalt_remote::NodeRemotes;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Task};
 use basalt_storage::Attached;
@@ -253,4 +254,22 @@ async fn an_aborted_copy_releases_its_source() {
         () = started => {}
     }
     soon(|| !is_locked()).await;
+}
+
+#[tokio::test]
+async fn a_tenant_copies_from_no_private_server() {
+    let node = Node::begin().await;
+    let set = [("images.remote_allowed_addresses".to_owned(), Some("127.0.0.1/32".to_owned()))].into_iter().collect();
+    node.cluster.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect: None })).await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Peer {
+        operation: format!("https://{}/1.0/operations/1", listener.local_addr().unwrap()),
+        certificate: rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap().cert.pem(),
+        control: "a".into(),
+        files: "b".into(),
+        policy: ServerPolicy { listed: None, public_only: true },
+    };
+    let error = node.migrations().open(Transport::Dialled(peer), PayloadKind::Files).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("has a private address"), "{error}");
+    assert!(listener.into_std().unwrap().accept().is_err(), "it was never connected to");
 }

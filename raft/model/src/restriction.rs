@@ -225,13 +225,15 @@ fn check_one(state: &ClusterState, project: &Project, owner: &str, (config, devi
     check_backup_target(project, owner, config)
 }
 
+/// Whether a project may use the backup target of this name.
+pub fn allows_backup_target(project: &Project, target: &str) -> bool {
+    list(project, TARGETS).is_none_or(|mut allowed| allowed.any(|name| name == target))
+}
+
 /// Checks `backups.target`, which instances, profiles and volumes have alike.
 fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outcome {
     let key = instance::BACKUPS_TARGET;
-    let (Some(target), Some(mut allowed)) = (key.text(config), list(project, TARGETS)) else { return Ok(()) };
-    if allowed.any(|name| name == target) {
-        return Ok(());
-    }
+    let Some(target) = key.text(config).filter(|target| !allows_backup_target(project, target)) else { return Ok(()) };
     let (name, allowed) = (project.name.as_str(), word(project, TARGETS));
     Err(invalid(TARGETS, format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}")))
 }

@@ -40,6 +40,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         kind: kind.into(),
         config: Config { pool: Some(pool_of), ..config },
         volumes: Vec::new(),
+        project_created_at: None,
     };
     (index, ids)
 }

@@ -10,7 +10,7 @@ use basalt_types::backup_target as wire;
 use serde_json::Map;
 
 use super::volumes::NewVolumes;
-use super::{ROOT, find, url};
+use super::{ROOT, find, url, visible};
 use crate::backup::reported;
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
@@ -35,12 +35,7 @@ fn location(view: &StateView, series: &StoredSeries) -> String {
 
 /// Returns the backups with their times.
 fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
-    let Index { name, pool, kind, config, .. } = &series.index;
-    let project = match (&config.container, &config.volume) {
-        (Some(instance), _) => instance.project.as_str(),
-        (None, Some(volume)) => volume.project.as_str(),
-        (None, None) => "",
-    };
+    let Index { name, pool, kind, .. } = &series.index;
     let location = location(view, series);
     let known = view.series.iter().find(|((_, of), known)| of == target && known.id == series.id);
     let verified_at = known.and_then(|(_, known)| known.verified_at).map(clock::text).unwrap_or_default();
@@ -49,7 +44,7 @@ fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> V
         series: series.id.to_string(),
         location: location.clone(),
         name: name.clone(),
-        project: project.to_owned(),
+        project: series.index.project().to_owned(),
         kind: kind.clone(),
         pool: pool.clone(),
         created_at: clock::text(backup.created_at),
@@ -63,10 +58,10 @@ fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> V
 }
 
 pub async fn list(call: Call, name: String) -> Listed<wire::StoredBackup> {
-    let backup_target = find(&call, &name)?;
-    let all = call.ports.backup_targets.list(&backup_target.name).await?;
+    let backup_target = visible::target(&call, &name)?;
+    let all = visible::list(&call, &backup_target).await?;
     let mut all: Vec<(Timestamp, wire::StoredBackup)> =
-        all.iter().flat_map(|series| show(&call.view, &backup_target.name, series)).collect();
+        all.iter().flat_map(|series| show(&call.view, &backup_target, series)).collect();
     all.sort_by_key(|(created_at, _)| *created_at);
     Ok(all.into_iter().map(|(_, shown)| (format!("{ROOT}/{name}/backups/{}", shown.id), shown)).collect())
 }
@@ -115,20 +110,20 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
 
 /// The member that handles the request owns what is restored.
 pub async fn restore(call: Call, name: String, backup: String, body: wire::RestorePost) -> Outcome {
-    let backup_target = find(&call, &name)?;
+    let backup_target = visible::target(&call, &name)?;
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.on(owner)?;
     let wire::RestorePost { name, pool, instance_only } = body;
-    let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
+    let file = visible::open(&call, &backup_target, &backup, false).await?;
     let mut index = file.index().clone();
     if index.config.container.is_some() {
         if instance_only {
             index.volumes.clear();
         }
         let wanted = import::ImportOptions { project, target, name, pool };
-        let volumes = NewVolumes::plan(&call, (&backup_target.name, false), &wanted, index).await?;
+        let volumes = NewVolumes::plan(&call, (&backup_target, false), &wanted, index).await?;
         return Box::pin(restore_instance(call, wanted, file, volumes)).await;
     }
     let pool = import::pool(&call.view, &project, &pool, &index)?;

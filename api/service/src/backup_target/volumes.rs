@@ -16,6 +16,7 @@ use basalt_model::{BackupTargetName, ClusterState, Command, PoolName, StateView,
 use basalt_port::backups::BackupFile;
 use basalt_types::backup_file::{AttachedVolume, Index};
 
+use super::visible;
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::Error;
@@ -52,8 +53,8 @@ impl NewVolumes {
         }
         let mut planned = NewVolumes { preview: call.clone(), index, volumes: Vec::new(), warnings: Vec::new() };
         for volume in saved {
-            let file = call.ports.backup_targets.open(backup_target, &volume.id, check).await;
-            planned.add(wanted, &volume, file.map_err(|error| failed(&volume.name, &error.into()))?)?;
+            let file = visible::open(call, backup_target, &volume.id, check).await;
+            planned.add(wanted, &volume, file.map_err(|error| failed(&volume.name, &error))?)?;
         }
         Ok(planned)
     }

@@ -92,6 +92,7 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
         certificate: body.certificate,
         secret: body.secret,
         project: body.project,
+        policy: call.server_policy()?,
     };
     let new = New {
         description: "Sending image",

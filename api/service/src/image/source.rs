@@ -4,7 +4,7 @@
 use basalt_model::image::{Protocol, UpdateSource};
 use basalt_model::instance::Kind;
 use basalt_model::{AliasName, Fingerprint};
-use basalt_port::remote::{RemoteImage, ServerPolicy};
+use basalt_port::remote::RemoteImage;
 use basalt_types::image::{Post, PostSource};
 use basalt_types::instance::Source;
 
@@ -101,7 +101,7 @@ fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
         kind: kind(&source.image_type)?,
         project: source.project.clone(),
     };
-    Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone(), policy: policy(call)? })
+    Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone(), policy: call.server_policy()? })
 }
 
 fn of_url(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
@@ -116,11 +116,12 @@ fn of_url(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
         kind: kind(&source.image_type)?,
         project: String::new(),
     };
-    Ok(RemoteImage { source: update, name: source.fingerprint.clone(), secret: String::new(), policy: policy(call)? })
-}
-
-fn policy(call: &Call) -> Result<ServerPolicy, Error> {
-    Ok(ServerPolicy::of(&call.view, &call.project()?, !call.who.full()))
+    Ok(RemoteImage {
+        source: update,
+        name: source.fingerprint.clone(),
+        secret: String::new(),
+        policy: call.server_policy()?,
+    })
 }
 
 fn url(call: &Call, field: &str, text: &str) -> Result<String, Error> {

@@ -1,0 +1,69 @@
+//! The backups that a caller may list and restore. For a restricted client, these are the backups of its projects, in the
+//! targets that those may use.
+
+use basalt_model::{BackupTargetName, ProjectName, restriction};
+use basalt_port::backup_targets::StoredSeries;
+use basalt_port::backups::BackupFile;
+use basalt_port::{PortError, clock};
+use basalt_types::backup_file::Index;
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Finds a target that the caller may read from.
+pub(super) fn target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
+    let found = super::find(call, name).map(|target| target.name);
+    if call.who.full() {
+        return found;
+    }
+    let mut own = call.view.projects.values().filter(|project| call.who.sees(&project.name));
+    let is_allowed = own.any(|project| restriction::allows_backup_target(project, name));
+    found.ok().filter(|_| is_allowed).ok_or_else(|| Error::NotFound("Backup target".into()))
+}
+
+/// Returns the series whose newest backup the caller may restore.
+pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<StoredSeries>, Error> {
+    let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redacted(call, target, error))?;
+    all.retain(|series| is_visible(call, target, &series.index));
+    Ok(all)
+}
+
+/// Opens a backup. Its own index decides, as an instance may have changed projects within a series.
+pub(super) async fn open(
+    call: &Call,
+    target: &BackupTargetName,
+    id: &str,
+    check: bool,
+) -> Result<Box<dyn BackupFile>, Error> {
+    let file =
+        call.ports.backup_targets.open(target, id, check).await.map_err(|error| redacted(call, target, error))?;
+    if is_visible(call, target, file.index()) { Ok(file) } else { Err(missing()) }
+}
+
+fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
+    if call.who.full() {
+        return true;
+    }
+    let name = ProjectName::new(index.project()).ok().filter(|name| call.who.sees(name));
+    // Backups outlive their project, whose name may go to another tenant.
+    name.and_then(|name| call.view.projects.get(&name)).is_some_and(|project| {
+        index.project_created_at == Some(clock::text(project.created_at))
+            && restriction::allows_backup_target(project, target.as_str())
+    })
+}
+
+fn missing() -> Error {
+    Error::NotFound("Backup".into())
+}
+
+/// The errors of a target name the operator's paths and servers.
+fn redacted(call: &Call, target: &BackupTargetName, error: PortError) -> Error {
+    if call.who.full() {
+        return error.into();
+    }
+    if matches!(error, PortError::NotFound(_)) {
+        return missing();
+    }
+    tracing::warn!(backup_target = %target, %error, "cannot read backups for a restricted client");
+    Error::Refused(format!("cannot read from backup target {target}: ask an administrator"))
+}
