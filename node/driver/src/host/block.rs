@@ -1,5 +1,6 @@
-//! The disk of the host that a directory or file lies on.
+//! The disks of the host that a directory or file lies on.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
@@ -9,27 +10,31 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 /// Major and minor number of a block device.
 pub type BlockDevice = (u32, u32);
 
-/// Returns the disk that `path` lies on or, if it is a block device itself, belongs to. The kernel limits the use of
+/// Returns the disks that `path` lies on or, if it is a block device itself, belongs to. The kernel limits the use of
 /// whole disks, not of partitions.
 ///
 /// # Errors
-/// There is no such disk: the file system is remote, in memory, or spread over several disks.
-pub fn disk_of(path: &Path) -> io::Result<BlockDevice> {
+/// There is no such disk: the file system is remote, in memory, or ZFS.
+pub fn disks_of(path: &Path) -> io::Result<BTreeSet<BlockDevice>> {
     let found = std::fs::metadata(path)?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
     // The files of btrfs, for example, do not have the number of its disk.
-    let device = if major(device) == 0 { device_of_mount(path)? } else { device };
-    let directory = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+    let devices = if major(device) == 0 { devices_of_mount(path)? } else { vec![(major(device), minor(device))] };
+    devices.into_iter().map(whole_disk).collect()
+}
+
+fn whole_disk((major, minor): BlockDevice) -> io::Result<BlockDevice> {
+    let directory = format!("/sys/dev/block/{major}:{minor}");
     if !Path::new(&directory).join("partition").exists() {
-        return Ok((major(device), minor(device)));
+        return Ok((major, minor));
     }
     // The directory of a partition is in that of its disk.
     let disk = std::fs::read_to_string(format!("{directory}/../dev"))?;
     parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
 
-/// Returns the device of a file system whose files do not have its number.
-fn device_of_mount(path: &Path) -> io::Result<u64> {
+/// Returns the devices of a file system whose files do not have their number.
+fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
     let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
     let (kind, source) = mount(&mounts, id).unwrap_or(("unknown", ""));
@@ -39,16 +44,20 @@ fn device_of_mount(path: &Path) -> io::Result<u64> {
     // Not with its kind: callers would think that the directory is missing.
     let found = std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
     let device = found.rdev();
-    let number = (major(device), minor(device));
-    for entry in std::fs::read_dir("/sys/fs/btrfs")? {
+    btrfs_devices(Path::new("/sys/fs/btrfs"), (major(device), minor(device)))
+}
+
+/// Returns all devices of the Btrfs file system that has the device `number`.
+fn btrfs_devices(sysfs: &Path, number: BlockDevice) -> io::Result<Vec<BlockDevice>> {
+    for entry in std::fs::read_dir(sysfs)? {
         let disks = std::fs::read_dir(entry?.path().join("devices")).into_iter().flatten();
         let numbers = disks.filter_map(|disk| parse(&std::fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
         let numbers: Vec<BlockDevice> = numbers.collect();
-        if numbers.len() > 1 && numbers.contains(&number) {
-            return Err(io::Error::other("its file system (btrfs) spans several disks"));
+        if numbers.contains(&number) {
+            return Ok(numbers);
         }
     }
-    Ok(device)
+    Ok(vec![number])
 }
 
 /// Finds a mount in a mount table. Returns its type and its source.
@@ -81,9 +90,21 @@ mod tests {
 
     #[test]
     fn a_file_system_without_a_disk_is_named() {
-        let refused = disk_of(Path::new("/proc")).unwrap_err().to_string();
+        let refused = disks_of(Path::new("/proc")).unwrap_err().to_string();
         assert_eq!(refused, "its file system (proc) is not on a disk of its own");
-        assert_eq!(disk_of(Path::new("/no/such")).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(disks_of(Path::new("/no/such")).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn all_devices_of_a_btrfs_mirror_are_found() {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (device, number) in [("a/devices/sda", "8:0"), ("b/devices/sdb", "8:16"), ("b/devices/sdc", "8:32")] {
+            let directory = sysfs.path().join(device);
+            std::fs::create_dir_all(&directory).unwrap();
+            std::fs::write(directory.join("dev"), number).unwrap();
+        }
+        let found = BTreeSet::from_iter(btrfs_devices(sysfs.path(), (8, 32)).unwrap());
+        assert_eq!(found, BTreeSet::from([(8, 16), (8, 32)]));
     }
 
     /// Whatever this host has.
@@ -94,7 +115,7 @@ mod tests {
             let device = Path::new("/dev").join(directory.file_name().unwrap());
             if device.exists() {
                 let number = parse(&std::fs::read_to_string(directory.join("dev")).unwrap()).unwrap();
-                let is_disk = disk_of(&device).unwrap() == number;
+                let is_disk = disks_of(&device).unwrap().contains(&number);
                 assert_eq!(is_disk, !directory.join("partition").exists(), "{}", device.display());
             }
         }

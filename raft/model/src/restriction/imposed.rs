@@ -5,13 +5,14 @@
 
 use super::restricted;
 use crate::device;
-use crate::instance::{Config, Devices, Instance};
+use crate::instance::{Config, Devices, Instance, Kind};
 use crate::keys::project::{
     RESTRICTED_DEVICES_DISK_LIMIT, RESTRICTED_DEVICES_NIC_FILTERING, RESTRICTED_DEVICES_NIC_LIMIT,
 };
 use crate::keys::{disk, nic};
 use crate::limit::{DiskRate, parse_disk_rate, parse_rate};
 use crate::network::NetworkKind;
+use crate::pool::PoolKind;
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, ProjectName};
@@ -49,6 +50,11 @@ pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance
                 Ok(device) if device.nic().is_some_and(|nic| lacks_address(state, project, nic)) => {
                     format!("a bridge filters only fixed addresses: set {}", nic::IPV4_ADDRESS)
                 }
+                Ok(device)
+                    if key == RESTRICTED_DEVICES_DISK_LIMIT.name() && is_container_on_zfs(state, instance, &device) =>
+                {
+                    "ZFS cannot limit the I/O of a container: use another pool, or a VM".to_owned()
+                }
                 Ok(_) => continue,
             };
             let instance = instance.name.as_str();
@@ -56,6 +62,12 @@ pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance
         }
     }
     Ok(())
+}
+
+fn is_container_on_zfs(state: &ClusterState, instance: &Instance, device: &device::Device) -> bool {
+    let pool = device.root().map(|root| &root.pool).or_else(|| device.volume().map(|disk| &disk.pool));
+    let pool = pool.and_then(|name| state.pools.get(name));
+    instance.spec.kind == Kind::Container && pool.is_some_and(|pool| pool.kind == PoolKind::Zfs)
 }
 
 /// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.

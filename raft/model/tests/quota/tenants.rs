@@ -4,6 +4,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::device::{self, DiskLimits};
 use basalt_model::instance::Devices;
 use basalt_model::level::LEVEL_10;
+use basalt_model::pool::{Pool, PoolKind};
 
 use super::*;
 
@@ -74,6 +75,18 @@ fn rate_ceilings_are_the_default_and_cannot_be_lifted() {
     }
     state.apply(&restrict(&[])).unwrap();
     assert_eq!(nic(&state).rates.egress, Some(1_000_000_000));
+}
+
+#[test]
+fn no_container_escapes_a_disk_ceiling_on_zfs() {
+    let (mut state, key) = (begun(LEVEL_10), "restricted.devices.disk.limit");
+    state.apply(&Command::Pool(PoolCommand::Add(Pool { kind: PoolKind::Zfs, ..testing::pool("tank") }))).unwrap();
+    state.apply(&profile(&[], &[("type", "disk"), ("path", "/"), ("pool", "tank")])).unwrap();
+    state.apply(&restrict(&[(key, "10MB")])).unwrap();
+    refused(&mut state, &create(1, &[]), key, &["ZFS"]);
+    state.apply(&restrict(&[("restricted.devices.nic.limit", "10Mbit")])).unwrap();
+    state.apply(&create(1, &[])).unwrap();
+    refused(&mut state, &restrict(&[(key, "10MB")]), key, &["ZFS"]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use basalt_driver::Disk;
-use basalt_driver::host::block::disk_of;
+use basalt_driver::host::block::disks_of;
 use basalt_model::device::{self, Device, DiskLimits};
 use basalt_model::instance::Instance;
 use basalt_model::keys::OptionalKey;
@@ -18,7 +18,7 @@ use basalt_step::StepError;
 /// Returns the limits by disk of the host. `root` is its root directory, and `disks` are those it gets.
 ///
 /// # Errors
-/// Names a device that does not lie on one disk.
+/// Names a device that does not lie on a disk.
 pub(super) fn by_disk(
     view: &ClusterState,
     instance: &Instance,
@@ -34,7 +34,7 @@ pub(super) fn by_disk(
         let parsed = device::parse(&properties).ok();
         let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
         // The kernel does not know for whom ZFS reads and writes. Users are warned when they set the limit.
-        if pool.is_some_and(|pool| pool.kind != PoolKind::Dir) {
+        if pool.is_some_and(|pool| pool.kind == PoolKind::Zfs) {
             continue;
         }
         let is_root = parsed.is_some_and(|device| device.root().is_some());
@@ -43,8 +43,8 @@ pub(super) fn by_disk(
             None if is_root => root,
             None => continue,
         };
-        match disk_of(directory) {
-            Ok(disk) => found.entry(disk).or_default().push(limits),
+        match disks_of(directory) {
+            Ok(disks) => disks.into_iter().for_each(|disk| found.entry(disk).or_default().push(limits)),
             // The engine names the source.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
@@ -117,6 +117,7 @@ mod tests {
         };
         assert_eq!(asked(PoolKind::Zfs, "/proc"), refused("data"));
         assert_eq!(asked(PoolKind::Dir, "/no/such"), refused("disk"));
+        assert_eq!(asked(PoolKind::Btrfs, "/no/such"), refused("disk"));
         assert_eq!(asked(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
     }
 
