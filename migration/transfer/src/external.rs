@@ -119,7 +119,7 @@ impl IncomingVolumes {
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let offer = tokio::time::timeout(TIMEOUT, self.next(to.id)).await;
         let Ok(Offer { content, mut filled }) = offer else {
-            return Err("the expected content never arrived".into());
+            return Err(basalt_pools::NEVER_ARRIVED.into());
         };
         let result = tokio::select! {
             biased;

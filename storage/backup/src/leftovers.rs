@@ -1,9 +1,11 @@
 //! Instances and volumes that an interrupted restore or trial restore has left.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
-use basalt_model::instance::{Intent, Phase, StopMode};
+use basalt_model::instance::{Intent, Origin, Phase, StopMode};
 use basalt_model::keys::{instance, volume};
-use basalt_model::{Command, InstanceId, NodeId, StateView, Timestamp};
+use basalt_model::volume::{Origin as VolumeOrigin, Stage};
+use basalt_model::{ClusterState, Command, Epoch, InstanceId, NodeId, StateView, Timestamp};
+use basalt_pools::NEVER_ARRIVED;
 
 /// Deletes the throw-away instances and volumes with which a member tried a backup before it was killed or lost. Whether
 /// that is so depends on the member, and on when they were created.
@@ -38,7 +40,74 @@ pub(crate) fn interrupted_restores(
     commands
 }
 
+/// Deletes the instances and volumes whose restore or import has ended without content. After any other failure there may be
+/// data, as with a recovered instance whose pool is unavailable. Also returns whether their owner has reported on all of them.
+pub(crate) fn without_content(
+    state: &ClusterState,
+    is_left: impl Fn(NodeId, Timestamp) -> bool,
+    now: Timestamp,
+) -> (Vec<Command>, bool) {
+    let (mut commands, mut is_settled) = (Vec::new(), true);
+    for found in state.instances.values().filter(|found| found.spec.origin == Origin::External && !found.made()) {
+        let Some((owner, Epoch(1))) = found.placement.owner() else { continue };
+        let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&found.spec.config);
+        if !is_left(owner, found.created_at) || is_protected || found.run.intent == Intent::Deleted {
+            continue;
+        }
+        is_settled &= found.phase() == Some(Phase::Failed);
+        let reason = found.current_report().and_then(|report| report.reason.as_ref());
+        if reason.is_some_and(|reason| reason.contains(NEVER_ARRIVED)) {
+            commands.push(delete(found.id, now));
+        }
+    }
+    let volumes = state.volumes.values().filter(|found| found.origin == VolumeOrigin::External);
+    for found in volumes.filter(|found| is_left(found.owner, found.created_at)) {
+        is_settled &= found.stage != Stage::Pending;
+        if matches!(&found.stage, Stage::Failed { reason } if reason.contains(NEVER_ARRIVED)) {
+            commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
+        }
+    }
+    (commands, is_settled)
+}
+
 fn delete(id: InstanceId, at: Timestamp) -> Command {
     let (intent, restart, stop) = (Intent::Deleted, false, StopMode::default());
     Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop, at })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Placement, Report};
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn only_records_whose_content_never_arrived_are_deleted() {
+        let outcome = |failure: Option<&str>, is_left: bool| {
+            let (mut web, mut data) = (testing::instance("web"), testing::volume("default", "data"));
+            let (epoch, generation, phase, at) = (Epoch(1), web.generation, Phase::Failed, Timestamp(1));
+            (web.spec.origin, data.origin) = (Origin::External, VolumeOrigin::External);
+            web.placement = Placement::On { node: NodeId(1), epoch };
+            web.report = failure.map(|why| Report {
+                epoch,
+                generation,
+                phase,
+                made: false,
+                request: 0,
+                reason: Some(why.into()),
+                at,
+            });
+            data.stage = failure.map_or(Stage::Pending, |why| Stage::Failed { reason: why.into() });
+            let mut state = ClusterState::default();
+            state.instances.insert(web.id, web);
+            state.volumes.insert(data.id, data);
+            let (commands, is_settled) = without_content(&state, |_, _| is_left, at);
+            (commands.len(), is_settled)
+        };
+        assert_eq!(outcome(None, true), (0, false));
+        assert_eq!(outcome(Some(NEVER_ARRIVED), true), (2, true));
+        assert_eq!(outcome(Some(NEVER_ARRIVED), false), (0, true));
+        assert_eq!(outcome(Some("the pool is unavailable"), true), (0, true));
+    }
 }

@@ -32,7 +32,7 @@ use basalt_types::backup_file::Index;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use crate::leftovers::{interrupted_restores, leftovers};
+use crate::leftovers::{interrupted_restores, leftovers, without_content};
 use crate::metrics::BackupMetrics;
 use crate::repository::{Repository, Saved, Source, belongs_to, volume_series};
 use crate::targets::BackupTargets;
@@ -128,9 +128,11 @@ impl Sender {
                 let me = self.cluster.standing().me;
                 let is_left =
                     |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.since;
-                let mut is_done = true;
                 let now = self.clock.now();
-                for command in [leftovers(&view, is_left, now), interrupted_restores(&view, is_left, now)].concat() {
+                let (empty, mut is_done) = without_content(&view, is_left, now);
+                for command in
+                    [empty, leftovers(&view, is_left, now), interrupted_restores(&view, is_left, now)].concat()
+                {
                     match self.cluster.propose(command).await {
                         // A volume is in use until its instance is gone.
                         Err(ProposeError::Rejected(Rejected::Busy(_))) => is_done = false,

@@ -39,6 +39,9 @@ use snapshot_views::SnapshotViews;
 use standby_copies::Copies;
 use transfers::Transfers;
 
+/// Why a volume has failed that no pool has, and whose content nobody sends any more.
+pub const NEVER_ARRIVED: &str = "the expected content never arrived";
+
 /// State of a pool on this host, with the definition it was opened from.
 #[derive(Debug, Clone)]
 enum Slot {
