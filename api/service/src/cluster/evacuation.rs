@@ -18,6 +18,7 @@ use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
+use crate::instance::migrate;
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
 use crate::{render, wait};
@@ -74,9 +75,10 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
             Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
         };
         let to = reported.to.map_or_else(String::new, |to| render::member(&call.view, Some(to)));
-        Some(wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known })
+        Some((instance, wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known }))
     };
-    outcome::shown(forecast.into_iter().filter_map(plan).collect::<Vec<_>>())
+    let plans = forecast.into_iter().filter_map(plan).collect();
+    outcome::shown(migrate::plan::with_volumes(&call, plans).await)
 }
 
 fn forecast(call: &Call, member: &Member, task: Task) -> Vec<Forecast> {

@@ -26,9 +26,10 @@ pub async fn get(call: Call) -> Shown<Vec<Plan>> {
     let plan = |step: Step| {
         let instance = call.view.instances.get(&step.id)?;
         let plan = render::on_its_way(render::plan(&call.view, instance, &live), instance, &live);
-        Some(Plan { to: render::member(&call.view, Some(step.to)), ..plan })
+        Some((instance, Plan { to: render::member(&call.view, Some(step.to)), ..plan }))
     };
-    outcome::shown(steps(&call, &live)?.into_iter().filter_map(plan).collect::<Vec<_>>())
+    let plans = steps(&call, &live)?.into_iter().filter_map(plan).collect();
+    outcome::shown(migrate::plan::with_volumes(&call, plans).await)
 }
 
 /// Moves the instances in an operation. If one cannot be moved, the others still are.

@@ -1,6 +1,8 @@
 //! Previews a move. It is tried on a copy of the state, with the command of a real move, and the member that the leader
 //! would choose.
 
+use std::collections::BTreeSet;
+
 use basalt_model::instance::Instance;
 use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, InstanceId};
@@ -32,6 +34,20 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let leaves = !plan.to.is_empty() && plan.to != plan.from;
     let size = size(&call, &instance, if leaves { &volumes } else { &[] }).await;
     outcome::shown(wire::Plan { size: size.or(plan.size), ..plan })
+}
+
+/// Adds the attached volumes to the sizes of the instances that move. A shared volume counts once.
+pub(crate) async fn with_volumes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
+    let (mut counted, mut measured) = (BTreeSet::new(), Vec::new());
+    for (instance, mut plan) in plans {
+        let mut volumes = call.view.volumes_to_move(instance, (&instance.project, &instance.spec));
+        volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
+        if !volumes.is_empty() {
+            plan.size = size(call, instance, &volumes).await.or(plan.size);
+        }
+        measured.push(plan);
+    }
+    measured
 }
 
 /// Measures the root volume of an instance, and these volumes. Samples may be minutes old, and a stopped instance has none.
