@@ -146,8 +146,11 @@ impl<W: Write> Archive<W> {
             add("size", size.to_string().into_bytes());
         }
         match entry.modified {
-            (seconds @ ..0, _) => add("mtime", seconds.to_string().into_bytes()),
-            (_, 0) => {}
+            (seconds, 0) if u64::try_from(seconds).is_ok_and(|seconds| seconds <= MAX_SIZE) => {}
+            // A fraction counts away from zero.
+            (seconds @ ..0, nanos @ 1..) => {
+                add("mtime", format!("-{}.{:09}", -(seconds + 1), 1_000_000_000_u32.saturating_sub(nanos)).into_bytes())
+            }
             (seconds, nanos) => add("mtime", format!("{seconds}.{nanos:09}").into_bytes()),
         }
         for (name, value) in &entry.xattrs {
@@ -214,6 +217,17 @@ mod tests {
     use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 
     use super::*;
+
+    #[test]
+    fn times_beyond_the_header_field_are_kept() {
+        for modified in [(0, 0), (-5, 0), (-1, 250), (-86_401, 999_999_995), (1 << 33, 0), (910_692_730_085, 1)] {
+            let mut archive = Archive::new(Vec::new());
+            archive.bare(&Entry { modified, ..Entry::new("file".into(), Kind::File) }).unwrap();
+            let bytes = archive.finish().unwrap();
+            let member = crate::image::tarball::TarReader::new(bytes.as_slice()).next_member().unwrap().unwrap();
+            assert_eq!(member.modified, modified);
+        }
+    }
 
     /// LXD and Incus unpack archives with it.
     #[tokio::test]

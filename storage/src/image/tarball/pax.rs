@@ -58,8 +58,9 @@ impl Records {
             return Err(broken());
         }
         let nanos: u32 = format!("{fraction:0<9.9}").parse().map_err(|_| broken())?;
-        // A fraction counts away from zero; before 1970, whole seconds are enough.
-        Ok(Some((seconds, if whole.starts_with('-') { 0 } else { nanos })))
+        // A fraction counts away from zero.
+        let borrows = whole.starts_with('-') && nanos > 0;
+        Ok(Some(if borrows { (seconds.saturating_sub(1), 1_000_000_000 - nanos) } else { (seconds, nanos) }))
     }
 
     pub(super) fn xattrs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
