@@ -110,11 +110,7 @@ impl Stores {
     ) -> Result<Arc<dyn ObjectStore>, StorageError> {
         let config = &backup_target.config;
         let bucket = bucket(config)?;
-        let prefix = keys::S3_PREFIX.of(config).unwrap_or_default();
-        let prefix = match prefix.trim_matches('/') {
-            "" => String::new(),
-            directory => format!("{directory}/"),
-        };
+        let prefix = prefix(config)?;
         let (connections, retry) = Default::default();
         Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
     }
@@ -237,6 +233,17 @@ fn is_below(name: &str, prefix: &str) -> bool {
     name.starts_with(prefix) && !name.split('/').any(|part| part == "..")
 }
 
+/// Returns the prefix of all keys. Dot segments are resolved in the URL of an object, but not in a listing.
+fn prefix(config: &Config) -> Result<String, StorageError> {
+    match keys::S3_PREFIX.of(config).unwrap_or_default().trim_matches('/') {
+        "" => Ok(String::new()),
+        path if path.split('/').any(|part| matches!(part, "." | "..")) => {
+            Err(StorageError::invalid(keys::S3_PREFIX.name(), "must not have `.` or `..` as a path component"))
+        }
+        path => Ok(format!("{path}/")),
+    }
+}
+
 /// Returns the bucket that a configuration names.
 fn bucket(config: &Config) -> Result<Bucket, StorageError> {
     let invalid = |why: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why };
@@ -301,6 +308,15 @@ mod tests {
         assert_eq!(url(&config), "https://s3.example.org:9000/safe/a/b");
         assert_eq!(url(&[config[0], config[1], ("s3.path_style", "false")]), "https://safe.s3.example.org:9000/a/b");
         assert!(bucket(&map(&[("s3.endpoint", "http://s3.example.org"), config[1]])).is_err(), "it is not encrypted");
+    }
+
+    #[test]
+    fn a_prefix_has_no_dot_segments() {
+        let of = |text: &str| prefix(&map(&[("s3.prefix", text)]));
+        assert_eq!(["/", "/a/", "a//.b"].map(|text| of(text).unwrap()), ["", "a/", "a//.b/"]);
+        for bad in [".", "./a", "a/../b", "../bucket"] {
+            assert!(of(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]
