@@ -147,7 +147,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let (id, old_name) = part(found, volume.as_deref())?;
             let begun = client.restore_stored(&backup_target, id, &wanted).await?;
             context.follow(&client, &begun, "Restoring").await?;
-            let made = if wanted.name.is_empty() { old_name } else { &wanted.name };
+            // A backup from before a rename is listed under the new name, but restored under the old one.
+            let made = super::import::created_name(&begun).unwrap_or_else(|| old_name.to_owned());
             context.say(format!("Created {made} from {}", names.label(found)))
         }
         Command::Verify { backup_target, name, storage, target } => {

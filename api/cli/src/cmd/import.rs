@@ -4,6 +4,7 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::Result;
 use basalt_client::{Client, Path, Source};
+use basalt_types::operation::Operation;
 use clap::Args;
 
 use crate::cmd::export::STANDARD;
@@ -49,8 +50,12 @@ pub(crate) async fn upload(
     let started = Box::pin(client.upload_backup(to, file, (name, pool), feed)).await;
     bar.finish_and_clear();
     let made = context.follow(client, &started?, "Importing").await?;
-    let urls = made.resources.unwrap_or_default();
-    let url = ["instances", "storage_volumes"].into_iter().find_map(|kind| urls.get(kind)?.first());
-    let own = || url.map(|url| Path::last_name(url)).unwrap_or_default();
-    Ok(name.map_or_else(own, str::to_owned))
+    Ok(name.map(str::to_owned).or_else(|| created_name(&made)).unwrap_or_default())
+}
+
+/// Returns the name of the instance or volume that an operation has created.
+pub(crate) fn created_name(made: &Operation) -> Option<String> {
+    let urls = made.resources.as_ref()?;
+    let url = ["instances", "storage_volumes"].into_iter().find_map(|kind| urls.get(kind)?.first())?;
+    Some(Path::last_name(url))
 }
