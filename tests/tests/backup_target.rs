@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+mod files;
 mod s3;
 
 use std::collections::BTreeMap;

@@ -55,10 +55,10 @@ pub struct RemoteFile {
 /// The content of a file of a guest or volume.
 #[derive(Debug)]
 pub enum Content {
-    /// The names in it, sorted.
+    /// The names in it, sorted, and encoded by [`basalt_types::file_name`].
     Directory(Vec<String>),
     /// The target of the link.
-    Symlink(String),
+    Symlink(Vec<u8>),
     File(Download),
 }
 
@@ -103,7 +103,7 @@ pub enum Source {
     /// A directory. An existing one keeps its files and gets the new attributes.
     Directory,
     /// A symlink with this target.
-    Symlink(String),
+    Symlink(Vec<u8>),
     Bytes(Vec<u8>),
     /// A file on this host.
     File(PathBuf),
@@ -192,9 +192,7 @@ impl Client {
                 let response = Raw { status: http::StatusCode::OK, headers, body };
                 Content::Directory(Reply::open(doing, &response)?.metadata()?)
             }
-            Some("symlink") => {
-                Content::Symlink(String::from_utf8_lossy(&small(response, &doing).await?.1).into_owned())
-            }
+            Some("symlink") => Content::Symlink(small(response, &doing).await?.1.to_vec()),
             Some("file") => Content::File(download(response, doing)),
             other => return Err(Error::protocol(doing, format!("unknown file type {other:?}"))),
         };

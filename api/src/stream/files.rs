@@ -16,6 +16,7 @@ use basalt_port::backup_targets::{BackupTargets, StoredContent, StoredFile};
 use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
 use basalt_service::Spawner;
 use basalt_service::identity::lease::Lease;
+use basalt_types::file_name;
 use futures_util::StreamExt;
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
@@ -180,11 +181,9 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
 }
 
 fn checked(path: &str) -> Result<PathBuf, Error> {
-    if path.is_empty() || path.contains('\0') {
-        Err(Error::invalid("path", "is missing or malformed"))
-    } else {
-        Ok(PathBuf::from(path))
-    }
+    let path = file_name::decode(path).filter(|path| !path.is_empty());
+    let path = path.ok_or_else(|| Error::invalid("path", "is missing or malformed"))?;
+    Ok(std::ffi::OsStr::from_bytes(&path).into())
 }
 
 fn number(headers: &HeaderMap, name: &str) -> Result<Option<u32>, Error> {
@@ -250,7 +249,7 @@ async fn names(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Resul
             return Ok(names);
         }
         for entry in entries {
-            let name = entry.name.to_string_lossy().into_owned();
+            let name = file_name::encode(entry.name.as_bytes());
             bytes += name.len() + size_of::<String>();
             names.push(name);
         }

@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod diagnosis;
 pub mod envelope;
 pub mod event;
+pub mod file_name;
 pub mod image;
 pub mod image_metadata;
 pub mod instance;

@@ -13,6 +13,7 @@ use basalt_runtime::chain;
 use basalt_storage::Guid;
 use basalt_storage::catalog::{Content, Entry};
 use basalt_types::backup_file::Index;
+use basalt_types::file_name;
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::OnceCell;
 
@@ -60,16 +61,18 @@ pub struct Browser {
 }
 
 impl Browser {
+    /// The first mount is the root disk.
     pub fn new(repository: Repository, mounts: impl IntoIterator<Item = Mount>) -> Self {
         Browser { repository, mounts: mounts.into_iter().map(|mount| (mount, OnceCell::new())).collect() }
     }
 
     /// Opens a file. A link in the last component is not followed, unless the path ends with a slash.
     pub async fn open(&self, path: &Path) -> Result<StoredFile, FileError> {
-        let (files, entry) = self.entry(&self.resolve(path).await?).await?;
+        let points = self.mount_points(path).await?;
+        let (files, entry) = self.entry(&points, &self.resolve(&points, path).await?).await?;
         let (kind, size, content) = match &entry.content {
             Content::Directory(entries) => {
-                let names = entries.keys().map(|name| String::from_utf8_lossy(name).into_owned());
+                let names = entries.keys().map(|name| file_name::encode(name));
                 (FileKind::Dir, 0, StoredContent::Names(names.collect()))
             }
             Content::Symlink(target) => (FileKind::Symlink, target.len() as u64, StoredContent::Target(target.clone())),
@@ -83,8 +86,29 @@ impl Browser {
         Ok(StoredFile { attributes: FileAttributes { kind, mode, uid, gid, size, links: 1, modified }, content })
     }
 
+    /// Returns the path of each mount, for a lookup of `path`. A device's path may lead through links, such as `/var/run`.
+    async fn mount_points(&self, path: &Path) -> Result<Vec<PathBuf>, FileError> {
+        let mut points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
+        let (root, attached) = points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
+        // Resolving them would read the root disk, which this lookup does not need.
+        if attached.iter().any(|point| path.starts_with(point)) {
+            return Ok(points);
+        }
+        self.entry(root, Path::new("/")).await?;
+        for point in attached {
+            let mut real = PathBuf::new();
+            for name in point.iter() {
+                real.push(name);
+                // The root disk lacks the mount points within other volumes, and all of them before the first start.
+                real = self.resolve(root, &real.join(".")).await.unwrap_or(real);
+            }
+            *point = real;
+        }
+        Ok(points)
+    }
+
     /// Returns the absolute path of a file, without `.`, `..` or links to directories.
-    async fn resolve(&self, path: &Path) -> Result<PathBuf, FileError> {
+    async fn resolve(&self, points: &[PathBuf], path: &Path) -> Result<PathBuf, FileError> {
         let reversed = |path: &[u8]| path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
         let (mut resolved, mut rest, mut links) = (PathBuf::from("/"), reversed(path.as_os_str().as_bytes()), 0);
         while let Some(name) = rest.pop() {
@@ -97,10 +121,10 @@ impl Browser {
                 name => resolved.push(OsStr::from_bytes(name)),
             }
             // A file in a volume is found without reading the root disk.
-            if rest.is_empty() || self.mounts.iter().any(|(mount, _)| mount.path.starts_with(&resolved)) {
+            if rest.is_empty() || points.iter().any(|point| point.starts_with(&resolved)) {
                 continue;
             }
-            match &self.entry(&resolved).await?.1.content {
+            match &self.entry(points, &resolved).await?.1.content {
                 Content::Directory(_) => {}
                 Content::Symlink(_) if links == MAX_LINKS => return Err(FileError::Loop),
                 Content::Symlink(target) => {
@@ -118,8 +142,9 @@ impl Browser {
     }
 
     /// Looks up a resolved path in the innermost volume that contains it.
-    async fn entry(&self, path: &Path) -> Result<(Arc<SavedFiles>, Arc<Entry>), FileError> {
-        let mounts = self.mounts.iter().filter_map(|mount| Some((mount, path.strip_prefix(&mount.0.path).ok()?)));
+    async fn entry(&self, points: &[PathBuf], path: &Path) -> Result<(Arc<SavedFiles>, Arc<Entry>), FileError> {
+        let mounts =
+            self.mounts.iter().zip(points).filter_map(|(mount, point)| Some((mount, path.strip_prefix(point).ok()?)));
         let ((mount, files), rest) = mounts.min_by_key(|(_, rest)| rest.iter().count()).ok_or(FileError::NotFound)?;
         let files = files.get_or_try_init(|| self.files(mount)).await?;
         let mut entry = &files.root;

@@ -4,6 +4,7 @@
 //! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing directory.
 //! Data from a guest is not trusted: no file name leads out of the target, and no symlink from the guest is followed.
 
+mod local;
 pub(super) mod pull;
 pub(super) mod push;
 
@@ -14,6 +15,7 @@ use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Attributes, Client, Content, NewFile, RemoteFile, Source, Tree};
+use basalt_types::file_name;
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::context::Context;
@@ -179,7 +181,7 @@ impl Place {
 
 impl std::fmt::Display for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let path = &self.path;
+        let path = &file_name::display(&self.path);
         match &self.tree {
             Tree::Instance(name) | Tree::Volume { name, .. } => write!(f, "{name}{path}"),
             Tree::Snapshot { of, name } => {
@@ -244,7 +246,7 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
 pub(crate) async fn list(client: &Client, directory: Place) -> Result<()> {
     let (directory, found) = directory.open(client).await?;
     match found.content {
-        Content::Directory(names) => names.iter().try_for_each(output::line),
+        Content::Directory(names) => names.iter().try_for_each(|name| output::line(file_name::display(name))),
         Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
     }
 }
@@ -256,7 +258,7 @@ async fn create(context: &Context, client: &Client, file: &Place, new: New) -> R
     let source = match new.kind {
         Kind::File => Source::Bytes(Vec::new()),
         Kind::Directory => Source::Directory,
-        Kind::Symlink => Source::Symlink(new.target.unwrap_or_default()),
+        Kind::Symlink => Source::Symlink(new.target.unwrap_or_default().into()),
     };
     if new.create_dirs {
         push::make_directories(client, &file.tree, push::parent(&file.path)).await?;

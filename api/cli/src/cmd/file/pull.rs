@@ -1,16 +1,20 @@
 //! `basalt file pull`: copies files from guests and volumes to this host.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Client, Content, Download, RemoteFile};
+use basalt_client::{Client, Content, Download, Error, RemoteFile, Tree};
+use basalt_types::file_name;
 
+use super::local::LocalFile;
 use super::{Directories, Place};
 use crate::context::Context;
-use crate::progress;
+use crate::{output, progress};
 
 /// Copies files to a local target.
 pub(crate) async fn pull(
@@ -28,17 +32,38 @@ pub(crate) async fn pull(
             .transpose()
             .with_context(|| format!("cannot create the parent directory of {target}"))?;
     }
-    for source in sources {
-        if target == "-" {
-            let (source, found) = source.open(client).await?;
-            let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
-            content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await?;
-            continue;
+    let copy = async {
+        let mut skipped = 0;
+        for source in sources {
+            if target == "-" {
+                let (source, found) = source.open(client).await?;
+                let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
+                explain(&source, content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await)?;
+                continue;
+            }
+            let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
+            skipped += tree(context, client, source.open(client).await?, &to, directories.recursive).await?;
         }
-        let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
-        tree(context, client, source.open(client).await?, &to, directories.recursive).await?;
+        if skipped > 0 {
+            bail!("skipped {skipped} of the files; all others were copied");
+        }
+        Ok(())
+    };
+    // Dropping the copy removes its temporary file.
+    tokio::select! {
+        copied = Box::pin(copy) => copied,
+        Ok(()) = tokio::signal::ctrl_c() => bail!("interrupted"),
     }
-    Ok(())
+}
+
+/// A member that finds damage in the middle of a file can only close the connection.
+fn explain(from: &Place, copied: Result<(), Error>) -> Result<()> {
+    if matches!((&from.tree, &copied), (Tree::Backup { .. }, Err(Error::Transport { .. }))) {
+        bail!(
+            "{from} is incomplete: the connection failed or the backup is damaged. Check it with `basalt backup verify`"
+        );
+    }
+    Ok(copied?)
 }
 
 fn last(path: &str) -> Result<&str> {
@@ -48,23 +73,32 @@ fn last(path: &str) -> Result<&str> {
 
 /// Whether the name is a single component of a path, other than `.` and `..`.
 fn is_file_name(name: &str) -> bool {
-    !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '\0'])
+    !name.is_empty() && name != "." && name != ".." && !name.contains('/') && file_name::decode(name).is_some()
 }
 
+/// Returns the number of entries that the member refused, such as sockets, or that have disappeared.
 async fn tree(
     context: &Context,
     client: &Client,
     (from, found): (Place, RemoteFile),
     to: &Path,
     recursive: bool,
-) -> Result<()> {
+) -> Result<usize> {
+    let mut skipped = 0;
     let (mut open, mut first) = (vec![(from, to.to_owned())], Some(found));
     // Set the permissions of directories at the end: read-only directories could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
     while let Some((from, to)) = open.pop() {
         let found = match first.take() {
             Some(found) => found,
-            None => client.read_file(&from.tree, &from.path).await?,
+            None => match client.read_file(&from.tree, &from.path).await {
+                Err(Error::Api { code: 400 | 403 | 404, text }) => {
+                    output::note(format!("Skipped: {text}"));
+                    skipped += 1;
+                    continue;
+                }
+                found => found?,
+            },
         };
         let writing = || format!("cannot write {}", to.display());
         match found.content {
@@ -74,42 +108,59 @@ async fn tree(
                 directories.push((to.clone(), found.mode));
                 let names: BTreeSet<String> = names.into_iter().collect();
                 for name in names.into_iter().rev() {
-                    if !is_file_name(&name) {
+                    let Some(local) = file_name::decode(&name).filter(|_| is_file_name(&name)) else {
                         bail!("{from} contains the invalid file name {name:?}");
-                    }
-                    open.push((from.join(&name), to.join(&name)));
+                    };
+                    open.push((from.join(&name), to.join(OsStr::from_bytes(&local))));
                 }
             }
-            Content::Symlink(target) => symlink(&target, &to).with_context(writing)?,
-            Content::File(content) => file(context, &from, content, &to, found.mode).await?,
+            Content::Symlink(target) => make_link(&target, &to).with_context(writing)?,
+            Content::File(content) => file(context, &from, content, &to, found.mode).await.with_context(writing)?,
         }
     }
     for (directory, mode) in directories.into_iter().rev() {
         fs::set_permissions(&directory, PermissionsExt::from_mode(mode & 0o777)).context("cannot set permissions")?;
     }
-    Ok(())
+    Ok(skipped)
+}
+
+/// Creates a symlink. It may replace another symlink, but nothing else.
+fn make_link(target: &[u8], path: &Path) -> io::Result<()> {
+    if path.is_symlink() {
+        fs::remove_file(path)?;
+    }
+    symlink(OsStr::from_bytes(target), path)
 }
 
 /// Creates a directory, or accepts an existing one, but not a symlink to one: it may come from the guest, copied just now.
 fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_dir() => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_dir() => {
+            // An earlier pull may have left it read-only.
+            let mode = fs::metadata(path)?.permissions().mode();
+            if mode & 0o200 == 0 { fs::set_permissions(path, PermissionsExt::from_mode(mode | 0o200)) } else { Ok(()) }
+        }
         made => made,
     }
 }
 
 async fn file(context: &Context, from: &Place, content: Download, to: &Path, mode: u32) -> Result<()> {
-    let writing = || format!("cannot write {}", to.display());
-    let mut options = fs::OpenOptions::new();
-    // Without the set-user-ID and set-group-ID bits, and without following symlinks: the guest is not trusted.
-    options.write(true).create(true).truncate(true).mode(mode & 0o777).custom_flags(nix::libc::O_NOFOLLOW);
-    let out = options.open(to).with_context(writing)?;
-    out.set_permissions(PermissionsExt::from_mode(mode & 0o777)).with_context(writing)?;
     let (bar, feed) = progress::transfer(&from.to_string());
     let feed: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { feed };
-    let copied = content.write_to(tokio::fs::File::from_std(out), feed).await;
+    let copy = async {
+        let old = to.symlink_metadata().ok();
+        if old.as_ref().is_some_and(|old| !old.is_file()) {
+            // A device or pipe is written to as it is. A symlink is refused: it may come from the guest.
+            let out = tokio::fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_NOFOLLOW).open(to).await?;
+            return explain(from, content.write_to(out, feed).await);
+        }
+        let mut out = LocalFile::beside(to)?;
+        explain(from, content.write_to(&mut out, feed).await)?;
+        Ok(out.finish(to, mode, old.as_ref())?)
+    };
+    let copied = copy.await;
     bar.finish_and_clear();
-    copied.with_context(writing)
+    copied
 }
 
 #[cfg(test)]

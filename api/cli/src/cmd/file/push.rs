@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Attributes, Client, Content, NewFile, Source, Tree};
+use basalt_types::file_name;
 
 use super::{Directories, Place, Set, write};
 use crate::context::Context;
@@ -86,16 +87,13 @@ async fn tree(context: &Context, client: &Client, from: &Path, to: &Place, set: 
                 fs::read_dir(&from).with_context(reading)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
             entries.sort();
             for entry in entries.into_iter().rev() {
-                let name = entry.file_name().and_then(|name| name.to_str());
-                let name = name.with_context(|| format!("the name of {} is not valid UTF-8", entry.display()))?;
-                let inner = to.join(name);
+                let inner = to.join(&file_name::encode(entry.file_name().unwrap_or_default().as_encoded_bytes()));
                 open.push((entry, inner));
             }
         } else if facts.is_symlink() {
             let target = fs::read_link(&from).with_context(reading)?;
-            let target =
-                target.to_str().with_context(|| format!("the target of {} is not valid UTF-8", from.display()))?;
-            write(client, &to, Attributes::default(), Source::Symlink(target.to_owned())).await?;
+            let target = target.into_os_string().into_encoded_bytes();
+            write(client, &to, Attributes::default(), Source::Symlink(target)).await?;
         } else {
             file(context, client, &from, &to, with).await?;
         }

@@ -1,0 +1,98 @@
+//! Writes a pulled file on this host. An existing file is replaced only once the new one is complete.
+
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tempfile::NamedTempFile;
+use tokio::io::AsyncWrite;
+
+/// The smallest hole.
+const BLOCK: usize = 4096;
+
+/// A temporary file beside its target, in which zeros become holes. Dropping it removes it.
+pub(super) struct LocalFile {
+    file: NamedTempFile,
+    length: u64,
+}
+
+impl LocalFile {
+    pub(super) fn beside(target: &Path) -> io::Result<Self> {
+        let file = NamedTempFile::with_prefix_in(".basalt-", target.parent().unwrap_or(target))?;
+        Ok(Self { file, length: 0 })
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let to_boundary = (self.length.wrapping_neg() % BLOCK as u64) as usize;
+        let (head, rest) = bytes.split_at(to_boundary.min(bytes.len()));
+        let write =
+            |start: usize, end: usize| self.file.as_file().write_all_at(&bytes[start..end], self.length + start as u64);
+        let (mut start, mut end) = (0, 0);
+        for block in std::iter::once(head).chain(rest.chunks(BLOCK)) {
+            if *block == [0; BLOCK][..block.len()] {
+                write(start, end)?;
+                start = end + block.len();
+            }
+            end += block.len();
+        }
+        write(start, end)?;
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Renames the file to `target`. `old` describes the file that it replaces.
+    pub(super) fn finish(self, target: &Path, mode: u32, old: Option<&Metadata>) -> io::Result<()> {
+        let file = self.file.as_file();
+        file.set_len(self.length)?;
+        // Without the set-user-ID and set-group-ID bits: the guest is not trusted.
+        file.set_permissions(fs::Permissions::from_mode(mode & 0o777))?;
+        if let Some(old) = old {
+            // Only root may keep another user as the owner.
+            let _ = fchown(file, Some(old.uid()), Some(old.gid()));
+            file.sync_all()?;
+        }
+        self.file.persist(target)?;
+        Ok(())
+    }
+}
+
+/// Writes block: the command has no other work meanwhile.
+impl AsyncWrite for LocalFile {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(self.get_mut().append(bytes).map(|()| bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_become_holes_for_any_size_of_write() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut content) = (directory.path().join("file"), vec![0; 4 << 20]);
+        content[BLOCK - 1..3 * BLOCK + 1].fill(1);
+        content[1 << 20] = 2;
+        for size in [1000, BLOCK, 70_001, content.len()] {
+            let mut file = LocalFile::beside(&path).unwrap();
+            for piece in content.chunks(size) {
+                file.append(piece).unwrap();
+            }
+            file.finish(&path, 0o4440, path.metadata().ok().as_ref()).unwrap();
+            assert!(fs::read(&path).unwrap() == content, "{size}");
+            let found = path.metadata().unwrap();
+            assert!(found.blocks() < 1024 && found.mode() & 0o7777 == 0o440, "{size}: {found:?}");
+        }
+    }
+}

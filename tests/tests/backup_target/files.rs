@@ -1,0 +1,78 @@
+//! Pulls of unusual files from backups and snapshots, and restores after a rename.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::Path;
+
+use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::{facility, host, require};
+
+use super::{Subject, refused, run, tree};
+
+#[test]
+fn unusual_files_are_pulled() {
+    require!(facility::testbed());
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().to_str().unwrap();
+    let arguments = vec!["--backup-keys".to_owned(), dir.to_owned()];
+    let bed = Testbed::cluster(&Options { arguments, ..Options::fake(1) }).unwrap();
+    let (node, safe) = (&bed.nodes[0], bed.dir().join("safe"));
+    fs::create_dir(&safe).unwrap();
+    run(node, &format!("backup key {dir}/nas.key"));
+    run(node, &format!("backup target create nas dir path={}", safe.display()));
+    let root = Subject::create(node, "a").root;
+    let (source, latin) = (root.join("odd"), Path::new(OsStr::from_bytes(b"caf\xe9")));
+    fs::create_dir_all(source.join(latin)).unwrap();
+    fs::write(source.join(latin).join(latin), "text").unwrap();
+    symlink(latin, source.join("link")).unwrap();
+    let expected = tree(&source);
+    host::run(&["mkfifo", source.join("a-pipe").to_str().unwrap()]).unwrap();
+    symlink("/etc", root.join("alias")).unwrap();
+    fs::write(format!("{dir}/note"), "note").unwrap();
+    run(node, "storage volume create default v");
+    run(node, &format!("storage volume file push {dir}/note default v/note"));
+    run(node, "storage volume attach default v a /alias/data");
+    run(node, "snapshot create a s");
+    run(node, "backup run nas a");
+
+    for (name, pull) in [("backup", "backup file pull nas a /odd"), ("snapshot", "file pull --snapshot s a/odd")] {
+        let copy = scratch.path().join(name).join("odd");
+        // The second pull finds the files of the first.
+        for _ in 0..2 {
+            let error = refused(node, &format!("{pull} {dir}/{name}/ -rp"));
+            assert!(error.contains("a-pipe") && error.contains("skipped 1 of"), "{name}: {error}");
+            assert_eq!(tree(&copy), expected, "{name}");
+            assert_eq!(fs::read_link(copy.join("link")).unwrap(), latin, "{name}");
+        }
+    }
+    run(node, &format!("file push -r {dir}/backup/odd a/back"));
+    assert_eq!(tree(&root.join("back")), expected);
+    for path in ["/alias/data/note", "/etc/data/note"] {
+        assert_eq!(run(node, &format!("backup file pull nas a {path} -")), "note", "{path}");
+    }
+
+    let device = format!("{dir}/null");
+    host::run(&["mknod", "-m", "666", &device, "c", "1", "3"]).unwrap();
+    // This fails on a file system that is mounted with `nodev`.
+    node.basalt_raw(&["backup", "file", "pull", "nas", "a", "/etc/data/note", &device]).unwrap();
+    assert_eq!(fs::metadata(&device).unwrap().mode(), 0o020_666);
+
+    let first = node.api().get("/1.0/backup-targets/nas/backups?recursion=1").unwrap();
+    let first = first[0]["id"].as_str().unwrap();
+    run(node, "rename a b");
+    run(node, "backup run nas b");
+    let created = run(node, &format!("backup restore nas {first}"));
+    assert!(created.contains("Created a from b/"), "{created}");
+    a_failed_pull_changes_nothing(node, first, &safe, scratch.path());
+}
+
+/// The backup is already indexed, so the damage is found in the middle of the file.
+fn a_failed_pull_changes_nothing(node: &Node, backup: &str, safe: &Path, local: &Path) {
+    host::run(&["find", safe.to_str().unwrap(), "-name", "c000001", "-delete"]).unwrap();
+    let before = tree(local);
+    let error = refused(node, &format!("backup file pull nas {backup} /large {}/note", local.display()));
+    assert!(error.contains("backup verify"), "{error}");
+    assert_eq!(tree(local), before);
+}
