@@ -1,5 +1,7 @@
 //! `basalt snapshot`.
 
+mod volumes;
+
 use anyhow::{Result, bail};
 use basalt_client::Client;
 use basalt_types::ZERO_TIME;
@@ -52,6 +54,9 @@ pub(crate) enum Command {
         /// Resume a VM from the memory state in the snapshot
         #[arg(long)]
         stateful: bool,
+        /// Also restore the storage volumes, from a snapshot that was taken with --with-volumes
+        #[arg(long, conflicts_with = "stateful")]
+        with_volumes: bool,
     },
     /// Delete snapshots
     #[command(visible_alias = "rm")]
@@ -59,6 +64,9 @@ pub(crate) enum Command {
         instance: String,
         #[arg(required = true)]
         names: Vec<String>,
+        /// Also delete the snapshots of storage volumes that were taken with them
+        #[arg(long)]
+        with_volumes: bool,
     },
 }
 
@@ -92,24 +100,33 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::yaml(&client.snapshot(&instance, &name).await?.value)?)
         }
         Command::Rename { instance, name, new_name } => Ok(client.rename_snapshot(&instance, &name, &new_name).await?),
-        Command::Restore { instance, name, stateful } => {
-            let operation = client.restore_snapshot(&instance, &name, stateful).await?;
-            let ended = context.follow(&client, &operation, &format!("Restoring {instance}")).await?;
-            let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
-            let left_out = left_out.filter(|_| !context.is_quiet()).into_iter().flatten();
-            for missing in left_out.filter_map(|missing| missing.as_str()) {
-                output::note(format!("Warning: no longer exists, left out: {missing}"));
-            }
-            Ok(())
+        Command::Restore { instance, name, stateful, with_volumes } => {
+            let root = restore(context, &client, (&instance, &name), stateful);
+            volumes::restore(context, &client, (&instance, &name), with_volumes, Box::pin(root)).await
         }
-        Command::Delete { instance, names } => {
+        Command::Delete { instance, names, with_volumes } => {
             for name in names {
+                if with_volumes {
+                    // First: a repeated command finds them through the instance's snapshot.
+                    volumes::delete(context, &client, (&instance, &name)).await?;
+                }
                 let operation = client.delete_snapshot(&instance, &name).await?;
                 context.follow(&client, &operation, &format!("Deleting {instance}/{name}")).await?;
             }
             Ok(())
         }
     }
+}
+
+async fn restore(context: &Context, client: &Client, (instance, name): (&str, &str), stateful: bool) -> Result<()> {
+    let operation = client.restore_snapshot(instance, name, stateful).await?;
+    let ended = context.follow(client, &operation, &format!("Restoring {instance}")).await?;
+    let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
+    let left_out = left_out.filter(|_| !context.is_quiet()).into_iter().flatten();
+    for missing in left_out.filter_map(|missing| missing.as_str()) {
+        output::note(format!("Warning: no longer exists, left out: {missing}"));
+    }
+    Ok(())
 }
 
 async fn list(client: &Client, instance: &str, output: Output) -> Result<()> {
