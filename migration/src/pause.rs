@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use basalt_driver::{Error, State};
 use basalt_model::instance::{Instance, Intent, Kind};
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::{VolumeGuard, layout};
 use basalt_runtime::ignore_missing;
@@ -106,7 +106,7 @@ pub(crate) async fn states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<St
     Some(states)
 }
 
-fn writes(view: &ClusterState, user: &Instance, volume: &Volume) -> bool {
+fn writes(view: &ClusterState, user: &Instance, volume: &CustomVolume) -> bool {
     let attached = layout::attached_volumes(view, volume.owner, user);
     attached.iter().any(|(_, disk, found)| found.id == volume.id && !disk.readonly)
 }

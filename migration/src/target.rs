@@ -127,7 +127,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         pool: old_pool,
         volume: instance.id.into(),
         epoch: moving.epoch,
-        selection: Selection { point: Point::Now, snapshots: snapshots(view, instance.id) },
+        selection: Selection { point: Point::Now, snapshots: snapshots(view, instance.id.into()) },
         runs: false,
     };
     let to = layout::root_volume(view, instance, moving.target_epoch, &root);

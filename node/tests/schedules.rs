@@ -8,8 +8,8 @@ use basalt_controller::Controller;
 use basalt_controller::warnings::ClusterWarnings;
 use basalt_model::command::{PoolCommand, ProjectCommand, VolumeCommand};
 use basalt_model::project::Project;
-use basalt_model::snapshot::Stage;
-use basalt_model::volume::{Report, Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Report};
 use basalt_model::warning::Status;
 use basalt_model::{Cluster, Command, ProjectName, SnapshotId, SnapshotName, testing};
 use basalt_raft::testing::LocalCluster;
@@ -17,11 +17,11 @@ use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
 
 /// A cluster with the volume `data` in a project `lab`, each with this configuration.
-fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalCluster>, Volume) {
+fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalCluster>, CustomVolume) {
     let cluster = LocalCluster::begun(testing::init());
     let project = Project { config: testing::map(project), ..testing::project("lab") };
     let (name, config) = (ProjectName::new("lab").unwrap(), testing::map(volume));
-    let volume = Volume { project: name, config, ..testing::volume("default", "data") };
+    let volume = CustomVolume { project: name, config, ..testing::volume("default", "data") };
     for command in [
         Command::Pool(PoolCommand::Add(testing::pool("default"))),
         Command::Project(ProjectCommand::Add(project)),
@@ -33,7 +33,7 @@ fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalClust
     (cluster, volume)
 }
 
-fn report(volume: &Volume, report: Report) -> Command {
+fn report(volume: &CustomVolume, report: Report) -> Command {
     Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })
 }
 
@@ -68,12 +68,11 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
 async fn a_failed_snapshot_is_reported_until_one_succeeds() {
     let (cluster, volume) = cluster(&[], &[("snapshots.schedule", "@daily")]);
     let request = |name: &str| {
-        let snapshot = VolumeSnapshot {
+        let snapshot = Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: volume.id,
             name: SnapshotName::new(name).unwrap(),
-            description: String::new(),
-            config: volume.config.clone(),
+            spec: VolumeSpec { description: String::new(), config: volume.config.clone() },
             created_at: Clock::default().now(),
             expires_at: basalt_model::Timestamp::NEVER,
             stage: Stage::Pending,

@@ -6,7 +6,7 @@ use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::Load;
 use basalt_model::target::Target;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName, keys};
 
 use crate::Request;
@@ -250,7 +250,7 @@ fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<()
 }
 
 /// Checks that a volume can move to the member. Only its owner knows its usage, which the move itself queries.
-fn takes(view: &ClusterState, seat: &Seat<'_>, volume: &Volume) -> Result<(), Reason> {
+fn takes(view: &ClusterState, seat: &Seat<'_>, volume: &CustomVolume) -> Result<(), Reason> {
     if view.has_namesake(seat.member.id, volume) {
         return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
     }

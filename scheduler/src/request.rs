@@ -7,7 +7,7 @@ use basalt_model::instance::{Config, Engine, Instance, Kind, VM_MEMORY};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::target::Target;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{
     ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeId, VolumeName, restriction,
 };
@@ -94,7 +94,7 @@ impl Request {
     }
 
     /// Adds the storage volumes that the instance takes along.
-    pub(crate) fn with_volumes(self, volumes: &[&Volume]) -> Request {
+    pub(crate) fn with_volumes(self, volumes: &[&CustomVolume]) -> Request {
         Request { carried: volumes.iter().map(|volume| volume.id).collect(), ..self }
     }
 

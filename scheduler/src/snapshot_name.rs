@@ -4,53 +4,31 @@
 //! `%d` becomes the number after the highest one in use. `{{ creation_date }}` becomes the time in UTC, and
 //! `{{ creation_date|date:'2006-01-02_15-04-05' }}` the time in that layout (Go's reference time).
 
-use basalt_model::instance::Instance;
+use basalt_model::keys::instance;
 use basalt_model::keys::parse::{fill_dates, parse_span};
-use basalt_model::keys::{instance, volume};
 use basalt_model::volume::Volume;
-use basalt_model::{ClusterState, SnapshotName, Timestamp};
+use basalt_model::{SnapshotName, Timestamp};
 use time::OffsetDateTime;
 
 use crate::calendar;
 
-/// Returns the next name for a snapshot of an instance.
+/// Returns the next name for a snapshot.
 ///
 /// # Errors
 /// `snapshots.pattern` is not understood or produces an invalid name; the text says why.
-pub fn name(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result<SnapshotName, String> {
-    let config = view.expanded_config(&instance.project, &instance.spec);
-    let pattern = instance::SNAPSHOTS_PATTERN.of(&config);
-    let held = view.snapshots_of(instance.id).filter(|s| s.holds_name());
-    named(&pattern, at, held.map(|s| s.name.to_string()).collect())
-}
-
-/// Returns the next name for a snapshot of a storage volume.
-pub fn name_for_volume(view: &ClusterState, volume: &Volume, at: Timestamp) -> Result<SnapshotName, String> {
-    let held = view.snapshots_of_volume(volume.id).filter(|s| s.holds_name());
-    let taken = held.map(|s| s.name.to_string()).collect();
-    named(&volume::SNAPSHOTS_PATTERN.of(&volume.config), at, taken)
-}
-
-fn named(pattern: &str, at: Timestamp, taken: Vec<String>) -> Result<SnapshotName, String> {
-    SnapshotName::new(next(pattern, at, &taken)?).map_err(|e| e.to_string())
+pub fn name(volume: Volume<'_>, at: Timestamp) -> Result<SnapshotName, String> {
+    let pattern = instance::SNAPSHOTS_PATTERN.of(&volume.config());
+    let taken = volume.state.snapshots_of_any(volume.id).filter(|snapshot| snapshot.holds_name());
+    let taken: Vec<String> = taken.map(|snapshot| snapshot.name.to_string()).collect();
+    SnapshotName::new(next(&pattern, at, &taken)?).map_err(|e| e.to_string())
 }
 
 /// Returns when a snapshot taken at `at` expires.
 ///
 /// # Errors
 /// `snapshots.expiry` is not understood; the text says why.
-pub fn expiry(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result<Timestamp, String> {
-    let config = view.expanded_config(&instance.project, &instance.spec);
-    expires(instance::SNAPSHOTS_EXPIRY.text(&config), at)
-}
-
-/// Returns when a snapshot of a storage volume expires that is taken at `at`.
-pub fn expiry_for_volume(volume: &Volume, at: Timestamp) -> Result<Timestamp, String> {
-    expires(volume::SNAPSHOTS_EXPIRY.text(&volume.config), at)
-}
-
-fn expires(after: Option<&str>, at: Timestamp) -> Result<Timestamp, String> {
-    match after {
+pub fn expiry(volume: Volume<'_>, at: Timestamp) -> Result<Timestamp, String> {
+    match instance::SNAPSHOTS_EXPIRY.text(&volume.config()) {
         None => Ok(Timestamp::NEVER),
         Some(text) => Ok(calendar::after(at, &parse_span(text)?)),
     }

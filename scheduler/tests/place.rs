@@ -16,7 +16,7 @@ use basalt_model::profile::Profile;
 use basalt_model::project::Project;
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{
     ClusterState, Epoch, GroupName, InstanceId, MemberName, NetworkName, NodeId, PoolName, ProfileName, ProjectName,
     Timestamp, VolumeId,
@@ -134,7 +134,7 @@ fn networks_are_those_of_the_project() {
 fn an_instance_goes_where_its_volumes_are() {
     let mut state = cluster((1..=3).map(member));
     for (owner, name) in [(2, "data"), (3, "logs")] {
-        let volume = Volume { owner: NodeId(owner), ..testing::volume("default", name) };
+        let volume = CustomVolume { owner: NodeId(owner), ..testing::volume("default", name) };
         let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, volume.id);
         state.volumes.insert(volume.id, volume);
@@ -166,7 +166,7 @@ fn an_instance_goes_where_its_volumes_are() {
 #[test]
 fn sizes_of_volumes_reserve_nothing() {
     let mut state = cluster([member(1)]);
-    let volume = Volume { config: map(&[("size", "10TiB")]), ..testing::volume("default", "data") };
+    let volume = CustomVolume { config: map(&[("size", "10TiB")]), ..testing::volume("default", "data") };
     state.volumes.insert(volume.id, volume);
     let mut new = instance(1, "web");
     root_of(&mut new, "1GiB");
@@ -179,7 +179,7 @@ fn a_volume_of_the_same_name_is_another_one() {
     let mut state = cluster((1..=2).map(member));
     for owner in 1..=2 {
         let id = VolumeId(uuid::Uuid::from_u128(owner.into()));
-        let volume = Volume { id, owner: NodeId(owner), ..testing::volume("default", "data") };
+        let volume = CustomVolume { id, owner: NodeId(owner), ..testing::volume("default", "data") };
         let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, id);
         state.volumes.insert(id, volume);

@@ -9,7 +9,7 @@
 //! a record that says what it has found.
 
 use async_trait::async_trait;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{Fingerprint, PoolName, VolumeId};
 use bytes::Bytes;
 
@@ -51,7 +51,7 @@ pub trait Volumes: Send + Sync {
     /// Whether the pool can limit the size of file systems here. Disks always have a size.
     fn limits_files(&self, pool: &PoolName) -> bool;
     /// Starts receiving an ISO image that will become this volume. It has no record yet.
-    async fn receive(&self, volume: &Volume) -> Result<Box<dyn VolumeUpload>, PortError>;
+    async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError>;
     /// Returns the images that are unpacked in `pool` here.
     async fn images(&self, pool: &PoolName) -> Vec<Fingerprint>;
     /// Removes an unpacked image from `pool`. The next instance that is made from it brings it back.

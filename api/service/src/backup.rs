@@ -16,10 +16,8 @@ use basalt_model::command::BackupCommand;
 use basalt_model::image::Compression;
 use basalt_model::instance::Instance;
 use basalt_model::pool::{Pool, PoolKind};
-use basalt_model::volume::Volume;
-use basalt_model::{
-    BackupName, Command, InstanceId, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction,
-};
+use basalt_model::volume::{CustomVolume, Record, Volume};
+use basalt_model::{BackupName, Command, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction};
 use basalt_port::backups::{Export, Pieces};
 use basalt_port::clock;
 use basalt_types::backup as wire;
@@ -48,7 +46,7 @@ const PROGRESS: &str = "create_backup_progress";
 pub enum Owner {
     Instance(Box<Instance>),
     /// A storage volume that a user has made.
-    Volume(Box<Volume>),
+    Volume(Box<CustomVolume>),
 }
 
 impl Owner {
@@ -74,21 +72,20 @@ impl Owner {
         }
     }
 
+    fn volume<'a>(&'a self, view: &'a StateView) -> Volume<'a> {
+        match self {
+            Owner::Instance(instance) => Volume::root(view, instance),
+            Owner::Volume(volume) => Volume::custom(view, volume),
+        }
+    }
+
     fn pool(&self, view: &StateView) -> Result<Pool, Error> {
-        let name = match self {
-            Owner::Instance(instance) => view.root_pool(&instance.project, &instance.spec),
-            Owner::Volume(volume) => Some(volume.pool.clone()),
-        };
-        let pool = name.and_then(|name| view.pools.get(&name).cloned());
-        pool.ok_or_else(|| Error::NotFound("Storage pool".into()))
+        self.volume(view).pool().cloned().ok_or_else(|| Error::NotFound("Storage pool".into()))
     }
 
     /// Whether no guest writes to the volume, nor is about to.
     fn stands_still(&self, view: &StateView) -> bool {
-        match self {
-            Owner::Instance(instance) => !instance.may_run(),
-            Owner::Volume(volume) => view.instances_with(volume).all(|user| !user.may_run()),
-        }
+        self.volume(view).users().iter().all(|user| !user.may_run())
     }
 
     /// Returns the parameters of an operation, which is in the project of the request: the client follows the events of that.
@@ -118,9 +115,9 @@ impl Owner {
 
 /// Describes what a backup is of, for whoever restores it elsewhere. `None` if that is gone.
 pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
-    let owner = match view.instances.get(&InstanceId(backup.volume.0)) {
-        Some(instance) => Owner::Instance(Box::new(instance.clone())),
-        None => Owner::Volume(Box::new(view.volumes.get(&backup.volume)?.clone())),
+    let owner = match view.volume(backup.volume)?.record {
+        Record::Root(instance) => Owner::Instance(Box::new(instance.clone())),
+        Record::Custom(volume) => Owner::Volume(Box::new(volume.clone())),
     };
     let pool = owner.pool(view).ok()?;
     let mut index = index::of(view, &owner, backup, &pool).0;
@@ -152,7 +149,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         let project = owner.project().as_str();
         return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow backups")));
     }
-    refuse(wait::backup::lost_owner(&call.view, owner.id()))?;
+    refuse(wait::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;
     let mut left_out = Vec::new();
     if let Owner::Instance(instance) = &owner {
@@ -257,7 +254,7 @@ pub async fn rename(call: Call, owner: Owner, name: &str, body: wire::Rename) ->
 
 pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
     let found = find(&call.view, &owner, name)?;
-    refuse(wait::backup::lost_owner(&call.view, found.volume))?;
+    refuse(wait::lost_owner(&call.view, found.volume))?;
     call.propose(Command::Backup(BackupCommand::Delete { volume: found.volume, id: found.id })).await?;
     let new = owner.operation(&call, "Deleting backup", &found.name);
     call.start(new, |call, _| async move {

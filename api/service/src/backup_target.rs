@@ -15,7 +15,7 @@ use basalt_model::backup_target::{BackupTarget, BackupTargetKind, Series};
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::generation::Expect;
 use basalt_model::keys::backup_target as keys;
-use basalt_model::{BackupTargetName, Command, Generation, InstanceId, StateView, VolumeId};
+use basalt_model::{BackupTargetName, Command, Generation, StateView, VolumeId};
 use basalt_port::clock;
 use basalt_types::network::Put;
 use basalt_types::{Map, backup_target as wire};
@@ -24,7 +24,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::outcome::{self, Listed, Outcome, Shown};
-use crate::{etag, render, spec};
+use crate::{etag, spec};
 
 pub const ROOT: &str = "/1.0/backup-targets";
 
@@ -59,10 +59,8 @@ fn show(view: &StateView, backup_target: &BackupTarget) -> wire::BackupTarget {
 }
 
 fn show_run(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire::Run> {
-    let source = match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => render::instance_url(instance),
-        None => view.volumes.get(&volume)?.url(),
-    };
+    let volume = view.volume(volume)?;
+    let source = format!("{}{}", volume.path(), volume.project().suffix());
     Some(wire::Run {
         source,
         running: series.current.is_some(),

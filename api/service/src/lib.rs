@@ -42,6 +42,7 @@ pub mod members;
 mod migration;
 pub mod moves;
 pub mod network;
+mod new_snapshot;
 mod object_lock;
 pub mod operation;
 pub mod outcome;

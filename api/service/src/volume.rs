@@ -22,7 +22,7 @@ pub mod state;
 pub mod upload;
 
 use basalt_model::instance;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 
 use crate::error::Error;
 use crate::etag;
@@ -66,6 +66,6 @@ impl Place {
 }
 
 /// Returns the ETag of a volume, which covers what `PUT` may change.
-pub fn tag(volume: &Volume) -> String {
+pub fn tag(volume: &CustomVolume) -> String {
     etag::of(&(&volume.name, &volume.description, &volume.config))
 }

@@ -5,20 +5,21 @@ pub mod backup_target;
 mod configuration;
 mod downtime;
 mod failover;
+pub mod job;
 mod progress;
 mod root;
+pub mod snapshot;
 mod transfer;
 pub mod volume;
 
 use std::time::{Duration, Instant};
 
-use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::{Order, Task};
 use basalt_model::instance::{Instance, Intent, Phase, Placement, StopMode};
 use basalt_model::keys::instance::SECURITY_PROTECTION_DELETE;
 use basalt_model::member::{Health, Member};
-use basalt_model::snapshot::Stage;
-use basalt_model::{Command, InstanceId, NodeId, SnapshotId, StateView};
+use basalt_model::{Command, InstanceId, NodeId, StateView, VolumeId};
 use basalt_port::clock;
 
 use crate::context::TaskContext;
@@ -27,7 +28,7 @@ use crate::operation::Handle;
 
 pub use configuration::{Outcome, configured, is_older, news, waits_for_start, without_older};
 pub use failover::{Fate, taken_over};
-pub use root::{moved, not_started, rebuilt, received, refreshed, restored};
+pub use root::{moved, not_started, rebuilt, restored};
 pub use transfer::{following, rounds, transferred};
 
 /// Interval between quorum checks.
@@ -65,18 +66,17 @@ async fn until<T>(
     }
 }
 
-/// Returns an error if the instance's owner is offline.
-pub fn lost_owner(view: &StateView, instance: &Instance) -> Option<Error> {
-    let (node, _) = instance.placement.owner()?;
-    let member = view.members.get(&node)?;
-    matches!(member.health, Health::Offline { .. }).then(|| {
-        Error::Unavailable(format!("member {}, which hosts instance {}, is offline", member.name, instance.name))
-    })
+/// Returns an error if the owner of an instance or a volume is offline.
+pub fn lost_owner(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+    let volume = view.volume(id)?;
+    let member = view.members.get(&volume.owner()?.0)?;
+    matches!(member.health, Health::Offline { .. })
+        .then(|| Error::Unavailable(format!("member {}, which hosts {volume}, is offline", member.name)))
 }
 
 /// Like [`lost_owner`], for a request that is stored and will therefore be executed later.
-fn put_off(view: &StateView, instance: &Instance) -> Option<Error> {
-    lost_owner(view, instance)
+fn put_off(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+    lost_owner(view, id)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
 }
 
@@ -122,7 +122,7 @@ fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Re
             }
         };
     }
-    if let Some(lost) = lost_owner(view, instance) {
+    if let Some(lost) = lost_owner(view, instance.id) {
         return Some(Err(lost));
     }
     let Some(report) = instance.current_report() else {
@@ -195,7 +195,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
                 }
             });
         };
-        if let Some(lost) = put_off(view, instance) {
+        if let Some(lost) = put_off(view, instance.id) {
             return Some(Err(lost));
         }
         let report = instance.current_report().filter(|r| r.request >= request)?;
@@ -218,7 +218,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
 pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
-        if let Some(lost) = put_off(view, instance) {
+        if let Some(lost) = put_off(view, instance.id) {
             return Some(Err(lost));
         }
         let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
@@ -264,49 +264,4 @@ fn incomplete(member: &Member, order: Order, why: String) -> Error {
         Task::Evacuate(_) => why,
         Task::Restore => format!("{why}. Once that is solved, restore {} again", member.name),
     })
-}
-
-/// Waits until the owner has taken a snapshot. Removes the record if the snapshot could not be taken.
-///
-/// # Errors
-/// The owner could not take the snapshot, or is offline.
-pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
-    let outcome = until(tasks, |view| {
-        let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
-        let (Some(owner), Some(snapshot)) = (view.instances.get(&instance), view.snapshots.get(&(instance, id))) else {
-            return gone();
-        };
-        match &snapshot.stage {
-            Stage::Ready | Stage::Former => Some(Ok(())),
-            Stage::Deleting => gone(),
-            Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}")))),
-            Stage::Pending | Stage::Receiving => lost_owner(view, owner).map(Err),
-        }
-    })
-    .await;
-    let failed =
-        |view: &StateView| view.snapshots.get(&(instance, id)).is_some_and(|s| matches!(s.stage, Stage::Failed { .. }));
-    if outcome.is_err() && failed(&tasks.view()) {
-        // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
-        let delete = Command::Snapshot(SnapshotCommand::Delete { instance, id });
-        if let Err(error) = tasks.propose(delete).await {
-            tracing::warn!(snapshot = %id, %error, "cannot delete the record of a failed snapshot");
-        }
-    }
-    outcome
-}
-
-/// Waits until the owner has removed a snapshot.
-///
-/// # Errors
-/// The owner is offline.
-pub async fn snapshot_gone(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
-    until(tasks, |view| {
-        let owner = view.instances.get(&instance).filter(|_| view.snapshots.contains_key(&(instance, id)));
-        match owner {
-            None => Some(Ok(())),
-            Some(owner) => lost_owner(view, owner).map(Err),
-        }
-    })
-    .await
 }

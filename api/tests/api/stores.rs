@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
-use basalt_model::volume::{Origin, Report, Stage, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Origin, Report, Stage, Work};
 use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId, snapshot};
 use basalt_port::PortError;
 use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
@@ -22,13 +23,13 @@ pub(crate) fn reports(view: &StateView) -> Vec<Command> {
         let volume = view.volumes.get(&snapshot.volume).filter(|volume| view.online(volume.owner))?;
         Some((volume, of_snapshot(snapshot)?))
     });
-    let report = |(volume, report): (&Volume, Report)| {
+    let report = |(volume, report): (&CustomVolume, Report)| {
         Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })
     };
     snapshots.chain(volumes).map(report).collect()
 }
 
-fn of_volume(volume: &Volume) -> Option<Report> {
+fn of_volume(volume: &CustomVolume) -> Option<Report> {
     let fails = volume.name.as_str().starts_with("full");
     match (&volume.stage, &volume.job.work) {
         (Stage::Pending, _) if volume.origin == Origin::External => None,
@@ -43,7 +44,7 @@ fn of_volume(volume: &Volume) -> Option<Report> {
     }
 }
 
-fn of_snapshot(snapshot: &VolumeSnapshot) -> Option<Report> {
+fn of_snapshot(snapshot: &Snapshot<VolumeSpec>) -> Option<Report> {
     let id = snapshot.id;
     match snapshot.stage {
         snapshot::Stage::Pending if snapshot.name.as_str().starts_with("full") => {
@@ -88,7 +89,7 @@ impl Volumes for FakeVolumes {
         !pool.as_str().starts_with("plain")
     }
 
-    async fn receive(&self, volume: &Volume) -> Result<Box<dyn VolumeUpload>, PortError> {
+    async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError> {
         assert!(!self.cluster.view().volumes.contains_key(&volume.id), "there is no record yet");
         let letter = Letter { volume: volume.clone(), cluster: self.cluster.clone(), uploads: self.uploads.clone() };
         Ok(Box::new(Upload { letter, content: Vec::new() }))
@@ -138,7 +139,7 @@ impl VolumeUpload for Upload {
 
 /// A whole upload. Those for volumes called `lost…` never become one.
 struct Letter {
-    volume: Volume,
+    volume: CustomVolume,
     cluster: LocalCluster,
     uploads: Arc<Mutex<BTreeMap<VolumeId, usize>>>,
 }
@@ -146,7 +147,7 @@ struct Letter {
 #[async_trait]
 impl IncomingVolume for Letter {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Volume { id, epoch, ref name, .. } = self.volume;
+        let CustomVolume { id, epoch, ref name, .. } = self.volume;
         if name.as_str().starts_with("lost") {
             return Err(PortError::Unavailable("the pool is gone".into()));
         }

@@ -472,7 +472,7 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
 
 /// Takes and deletes snapshots; those called `full…` fail.
 fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
-    let (instance, id) = (snapshot.instance, snapshot.id);
+    let (instance, id) = (snapshot.instance(), snapshot.id);
     let (_, epoch) = view.instances.get(&instance)?.placement.owner()?;
     Some(Command::Snapshot(match snapshot.stage {
         Stage::Pending if snapshot.name.as_str().starts_with("full") => {

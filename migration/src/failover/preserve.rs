@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::instance::Instance;
-use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
+use basalt_model::volume::{Content, CustomVolume, JobRecord, Origin, Stage};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName,
 };
@@ -48,7 +48,7 @@ pub async fn volume(
     {
         (Some(Instance { name, project, spec, .. }), _) => {
             let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
-            (name.as_str(), project, layout::content(spec.kind), size)
+            (name.as_str(), project, spec.kind.into(), size)
         }
         (None, Some(old)) if old.content != Content::Iso => (old.name.as_str(), &old.project, old.content, old.size()),
         // The copy of an ISO image lacks nothing.
@@ -57,7 +57,7 @@ pub async fn volume(
     let to = NewVolume::custom(id, Epoch(1), content, None);
     store.streams.copy(found.id, &Selection::of(Point::Now), &to, &Progress::new()).await?;
     let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
-    let volume = Volume {
+    let volume = CustomVolume {
         id,
         pool: pool.clone(),
         project: view.volume_project(project),
@@ -71,7 +71,7 @@ pub async fn volume(
         created_at: ctx.clock.now(),
         generation: Generation(1),
         stage: Stage::Pending,
-        job: Job::default(),
+        job: JobRecord::default(),
     };
     tracing::warn!(volume = %volume.name, "preserving this member's data from when it was lost");
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };

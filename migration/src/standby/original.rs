@@ -2,11 +2,9 @@
 
 use basalt_model::instance::Instance;
 use basalt_model::pool::PoolKind;
-use basalt_model::volume::{Content, InstanceGroup, Volume};
-use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId, VolumeName};
-use basalt_pools::layout;
+use basalt_model::volume::{Content, CustomVolume, InstanceGroup};
+use basalt_model::{ClusterState, Epoch, NodeId, PoolName, SnapshotId, VolumeId, VolumeName};
 use basalt_pools::standby_copies::Disk;
-use basalt_transfer::volume;
 use basalt_transfer::volume::standby::original;
 
 /// A volume that is copied. A round ends as soon as any of this changes.
@@ -42,13 +40,13 @@ impl Original {
             owner,
             kind: view.pools.get(&pool)?.kind,
             pool,
-            content: layout::content(instance.spec.kind),
+            content: instance.spec.kind.into(),
             disk: Disk::of(instance),
             restores: instance.pending.restore.map_or(0, |restore| restore.request),
         })
     }
 
-    fn custom(view: &ClusterState, volume: &Volume) -> Option<Self> {
+    fn custom(view: &ClusterState, volume: &CustomVolume) -> Option<Self> {
         let kind = view.pools.get(&volume.pool)?.kind;
         view.volume_fixed(volume).is_none().then(|| Original {
             id: volume.id,
@@ -70,17 +68,9 @@ impl Original {
     }
 }
 
-/// Returns the snapshots that are copied with a volume, oldest first. They keep their ids.
-pub(super) fn snapshots(view: &ClusterState, id: VolumeId) -> Vec<(SnapshotId, SnapshotId)> {
-    let mut all = volume::snapshots(view, InstanceId(id.0));
-    all.extend(view.snapshots_of_volume(id).filter(|found| found.is_ready()).map(|found| (found.id, found.id)));
-    all
-}
-
 /// Returns the snapshots of a volume in any stage.
 pub(super) fn recorded(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
-    let of_root = view.snapshots_of(InstanceId(id.0)).map(|found| found.id);
-    of_root.chain(view.snapshots_of_volume(id).map(|found| found.id))
+    view.snapshots_of_any(id).map(|found| found.id)
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use basalt_runtime::chain;
 use basalt_step::StepError;
 use basalt_storage::{Error, NewVolume, Point, Progress, Selection, Store};
 
-use super::original;
 use crate::context::Context;
 
 /// Makes a volume that moves with an instance from this member's copy, which stays. Returns whether there was one: then only
@@ -72,7 +71,7 @@ async fn copy(
     // On ZFS, the present content may be that of a state which has not come as a whole.
     let point =
         taken.last().filter(|_| at_once || state.is_some()).map_or(Point::Now, |newest| Point::Snapshot(*newest));
-    let mut snapshots = original::snapshots(view, to.id);
+    let mut snapshots = basalt_transfer::volume::snapshots(view, to.id);
     snapshots.retain(|(snapshot, _)| taken.contains(snapshot));
     let selection = Selection { point, snapshots };
     if is_lost {

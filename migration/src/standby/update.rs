@@ -122,7 +122,7 @@ impl<'a> Update<'a> {
 
     /// Returns what is copied, and corrects the moment if that is an earlier one.
     fn select(&mut self, view: &ClusterState) -> Result<Selection, StepError> {
-        let mut snapshots = original::snapshots(view, self.original.id);
+        let mut snapshots = basalt_transfer::volume::snapshots(view, self.original.id);
         let root = view.instances.get(&InstanceId(self.original.id.0));
         if self.original.kind.copies_at_once() {
             // The owner takes this snapshot for this copy, and the next copy is based on it.

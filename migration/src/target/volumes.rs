@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use basalt_model::instance::{Instance, Move};
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, PoolName};
 use basalt_pools::layout;
 use basalt_port::speed::size;
@@ -26,7 +26,7 @@ pub(super) struct MovingVolumes<'a> {
 }
 
 struct Receiving<'a> {
-    record: &'a Volume,
+    record: &'a CustomVolume,
     store: Store,
     source: Source,
     to: NewVolume,
@@ -73,7 +73,7 @@ impl<'a> MovingVolumes<'a> {
     pub(super) async fn check_space(&self) -> Result<(), StepError> {
         let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
         for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
-            let Volume { id, name, pool, owner, .. } = *record;
+            let CustomVolume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfers.transport.usage(*owner, *id).await else {
                 tracing::warn!(volume = %name, "cannot query the usage of a storage volume");
@@ -113,7 +113,12 @@ impl<'a> MovingVolumes<'a> {
 }
 
 impl<'a> Receiving<'a> {
-    async fn find(ctx: &Context, view: &ClusterState, record: &'a Volume, moving: &Move) -> Result<Self, StepError> {
+    async fn find(
+        ctx: &Context,
+        view: &ClusterState,
+        record: &'a CustomVolume,
+        moving: &Move,
+    ) -> Result<Self, StepError> {
         let (id, epoch) = (record.id, moving.target_epoch);
         let store = ctx.pools.get(&record.pool)?;
         // Its own task may be removing what an earlier move has left.
@@ -128,8 +133,7 @@ impl<'a> Receiving<'a> {
             }
             None => false,
         };
-        let ready = view.snapshots_of_volume(id).filter(|snapshot| snapshot.is_ready());
-        let snapshots: Vec<_> = ready.map(|snapshot| (snapshot.id, snapshot.id)).collect();
+        let snapshots = basalt_transfer::volume::snapshots(view, id);
         // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
         let to = NewVolume { epoch, idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {

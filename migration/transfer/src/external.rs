@@ -13,9 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_model::instance::{self, Instance, Intent};
-use basalt_model::volume::{Origin, Stage, Volume, Work};
-use basalt_model::{Cluster, ClusterState, InstanceId, VolumeId};
+use basalt_model::volume::Volume;
+use basalt_model::{Cluster, ClusterState, VolumeId};
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Store};
 use tokio::sync::{oneshot, watch};
@@ -144,38 +143,15 @@ impl IncomingVolumes {
     }
 }
 
-/// Whether a storage volume waits for content from outside.
-pub fn awaits_content(volume: &Volume) -> bool {
-    match volume.stage {
-        Stage::Pending => volume.origin == Origin::External,
-        Stage::Ready => volume.job.work == Some(Work::Receive),
-        Stage::Failed { .. } | Stage::Deleting => false,
-    }
-}
-
-/// Whether a volume of a user or an instance waits for content from outside.
 fn is_awaited(state: &ClusterState, id: VolumeId) -> bool {
-    if let Some(volume) = state.volumes.get(&id) {
-        return awaits_content(volume);
-    }
-    let found = state.instances.get(&InstanceId(id.0)).filter(|instance| instance.run.intent != Intent::Deleted);
-    found.is_some_and(|instance| {
-        comes_from_outside(instance) && (instance.pending.refresh.is_some() || !instance.settled())
-    })
-}
-
-/// Whether the content that an instance was made from, or is about to get, comes from outside.
-pub fn comes_from_outside(instance: &Instance) -> bool {
-    match &instance.pending.refresh {
-        Some(refresh) => refresh.source.is_none(),
-        None => instance.spec.origin == instance::Origin::External,
-    }
+    state.volume(id).is_some_and(Volume::awaits_content)
 }
 
 #[cfg(test)]
 mod tests {
     use basalt_model::command::{PoolCommand, VolumeCommand};
     use basalt_model::pool::PoolKind;
+    use basalt_model::volume::{CustomVolume, Origin};
     use basalt_model::{Command, testing};
     use basalt_raft::testing::LocalCluster;
     use basalt_storage::Built;
@@ -232,7 +208,7 @@ mod tests {
     fn bed() -> Bed {
         let cluster = LocalCluster::begun(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
-        let volume = Volume { origin: Origin::External, ..testing::volume("default", "mail") };
+        let volume = CustomVolume { origin: Origin::External, ..testing::volume("default", "mail") };
         let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
         let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
         cluster.apply(&Command::Volume(create)).unwrap();

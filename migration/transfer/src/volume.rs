@@ -23,8 +23,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::level::LEVEL_9;
-use basalt_model::snapshot::{Snapshot, Stage};
-use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
+use basalt_model::snapshot::{AnySnapshot, Stage};
+use basalt_model::{Cluster, ClusterState, Epoch, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{OnExit, Supervisor};
@@ -188,9 +188,9 @@ pub fn clean_up(ctx: &Context) {
     });
 }
 
-/// Returns the snapshots that move with the instance; they keep their IDs. Those that a refresh would have replaced
+/// Returns the snapshots that are copied with a volume, oldest first; they keep their IDs. Those that a refresh would have replaced
 /// remain if the source is lost during it.
-pub fn snapshots(view: &ClusterState, id: InstanceId) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
-    let stays = |snapshot: &&Snapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
-    view.snapshots_of(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()
+pub fn snapshots(view: &ClusterState, id: VolumeId) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
+    let stays = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
+    view.snapshots_of_any(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()
 }

@@ -17,14 +17,13 @@
 //! that is not their owner removes its copies.
 
 mod execute;
-mod plan;
+mod steps;
 mod task;
-mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Epoch, Generation, NodeId, PoolName, StateView, VolumeId};
 use basalt_runtime::OnExit;
 use basalt_step::StepError;
@@ -32,8 +31,8 @@ use basalt_storage::Accounting;
 use tokio::sync::watch;
 
 use crate::Agent;
-use crate::instance::plan::SnapshotRequest;
 use crate::tasks::Tasks;
+use crate::volume::plan::requests;
 
 /// What this agent knows of the volumes on its host.
 #[derive(Debug, Default)]
@@ -61,31 +60,18 @@ struct Sizes(watch::Sender<BTreeMap<VolumeId, Sized>>);
 impl Sizes {
     /// Whether a volume's size needs no action. A new volume has its size from the start, but it may not be in effect:
     /// uploads are unaware of it, and earlier releases ignored it.
-    fn has(&self, volume: &Volume) -> bool {
+    fn has(&self, volume: &CustomVolume) -> bool {
         volume.generation <= Generation(1) && basalt_pools::layout::volume_accounting(volume) == Accounting::default()
             || self.0.borrow().get(&volume.id).is_some_and(|(settled, _)| *settled >= volume.generation)
     }
 
-    fn settle(&self, volume: &Volume, result: Result<(), StepError>) {
+    fn settle(&self, volume: &CustomVolume, result: Result<(), StepError>) {
         self.0.send_modify(|sizes| drop(sizes.insert(volume.id, (volume.generation, result))));
     }
 
     fn forget(&self, id: VolumeId) {
         self.0.send_if_modified(|sizes| sizes.remove(&id).is_some());
     }
-}
-
-/// Returns the snapshots of a volume that must be taken or removed, those of its backups included.
-fn snapshots(state: &ClusterState, id: VolumeId) -> Vec<SnapshotRequest> {
-    let snapshots = state.snapshots_of_volume(id).map(|snapshot| (snapshot.id, &snapshot.stage));
-    let backups = state.backups_of(id).map(|backup| (backup.id, &backup.stage));
-    let requests = snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage));
-    // The task of the instance takes all snapshots of a group.
-    let is_own = |request: &SnapshotRequest| match request {
-        SnapshotRequest::Take(snapshot) => state.group_root((id, *snapshot)).is_none(),
-        SnapshotRequest::Remove(_) => true,
-    };
-    requests.filter(is_own).collect()
 }
 
 /// Whether a member should have a volume in this pool.
@@ -110,7 +96,7 @@ impl Agent {
         let over = async {
             let mut view = self.ctx.cluster.view();
             // A volume that nobody has edited has had its size from the start.
-            while generation > Generation(1) && view.volumes.get(&id).is_some_and(Volume::is_ready) {
+            while generation > Generation(1) && view.volumes.get(&id).is_some_and(CustomVolume::is_ready) {
                 view = self.ctx.cluster.changed_since(view.version).await;
             }
         };
@@ -126,8 +112,8 @@ impl Agent {
         }
     }
 
-    fn has_work(&self, state: &ClusterState, volume: &Volume) -> bool {
-        plan::has_work(volume, &snapshots(state, volume.id), self.volumes.sizes.has(volume))
+    fn has_work(&self, state: &ClusterState, volume: &CustomVolume) -> bool {
+        steps::has_work(volume, &requests(state, volume.id), self.volumes.sizes.has(volume))
     }
 
     /// Wakes the tasks of volumes that have new work after a change of the state, and of instances that waited for one.
@@ -181,7 +167,7 @@ impl Agent {
 }
 
 /// Returns the volumes of a member that have changed, or whose snapshots or backups have.
-fn changed<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a Volume> {
+fn changed<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a CustomVolume> {
     // Almost all changes are of other objects. Tables that nobody has touched are compared at once.
     let is_same = before.volumes == now.volumes
         && before.volume_snapshots == now.volume_snapshots
@@ -189,7 +175,7 @@ fn changed<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a Vo
     if is_same {
         return Vec::new();
     }
-    let differs = |volume: &&Volume| {
+    let differs = |volume: &&CustomVolume| {
         before.volumes.get(&volume.id) != Some(*volume)
             || !before.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id))
             || !before.backups_of(volume.id).eq(now.backups_of(volume.id))
@@ -206,7 +192,7 @@ mod tests {
     #[test]
     fn a_new_volume_may_lack_what_its_size_means() {
         let (sizes, plain) = (Sizes::default(), testing::volume("default", "data"));
-        let reserved = Volume { config: map(&[("zfs.reserve_space", "true")]), ..plain.clone() };
+        let reserved = CustomVolume { config: map(&[("zfs.reserve_space", "true")]), ..plain.clone() };
         assert!(sizes.has(&plain) && !sizes.has(&reserved));
         sizes.settle(&reserved, Ok(()));
         assert!(sizes.has(&reserved));

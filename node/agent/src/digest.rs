@@ -6,7 +6,7 @@ use basalt_model::instance::{Instance, Intent, LiveStage, Move};
 use basalt_model::{Epoch, Generation, InstanceId, NodeId, StateView};
 
 use crate::instance::desired;
-use crate::instance::plan::SnapshotRequest;
+use crate::volume::plan::{SnapshotRequest, requests};
 
 /// Digest of the desired state of each instance on one member: an instance is looked at when its digest changes.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Digest {
             configuration: desired::configuration(view, instance),
             request: instance.run.request,
             deleted: instance.run.intent == Intent::Deleted,
-            snapshots: desired::snapshots(view, instance.id),
+            snapshots: requests(view, instance.id.into()),
         }
     }
 }

@@ -8,7 +8,6 @@
 
 pub(super) mod autostart;
 pub(super) mod boot;
-mod copy;
 pub mod desired;
 mod execute;
 pub(super) mod id_map;

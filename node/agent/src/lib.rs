@@ -31,6 +31,7 @@ mod migration;
 pub mod network;
 mod tasks;
 mod volatile;
+pub mod volume;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -50,7 +51,7 @@ use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{Backoff, OnExit, Supervisor};
 use basalt_transfer::external::IncomingVolumes;
-use basalt_transfer::volume;
+use basalt_transfer::volume::{VolumeSender, VolumeTransport};
 pub use instance::boot::HostBoot;
 pub use instance::sample::Samples;
 pub use network::bridges::Networks;
@@ -73,8 +74,8 @@ pub struct Context {
     /// `None` if this host has no switch for logical networks.
     pub overlay: Option<Arc<Overlay>>,
     pub images: Arc<ImageCache>,
-    pub volume_sender: Arc<volume::VolumeSender>,
-    pub transport: Arc<dyn volume::VolumeTransport>,
+    pub volume_sender: Arc<VolumeSender>,
+    pub transport: Arc<dyn VolumeTransport>,
     pub vms: Arc<dyn VmTransport>,
     pub incoming_volumes: Arc<IncomingVolumes>,
     pub samples: Arc<Samples>,
@@ -153,7 +154,7 @@ impl Agent {
             () = shutdown.cancelled() => return,
             () = self.pools_pass(&view, background::first_time_limit()) => {}
         }
-        volume::clean_up(&self.migration.transfers);
+        basalt_transfer::volume::clean_up(&self.migration.transfers);
         self.networks_pass(&view).await;
         let queue = autostart::queue(&self, &view).await;
         self.ctx.supervisor.spawn("start after boot", OnExit::Log, autostart::run(Arc::clone(&self), queue));

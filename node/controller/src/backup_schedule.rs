@@ -16,7 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_backup::leftovers::leftovers;
 use basalt_model::command::BackupTargetCommand;
-use basalt_model::keys::{instance, project, volume};
+use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
 use basalt_model::{
     BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
@@ -122,22 +122,12 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Bac
         let minutes = since(&key)..=now;
         request(view, key, schedule, &minutes)
     };
-    let instances =
-        view.instances.values().filter(|found| found.made() && !are_blocked(view, &found.project)).filter_map(
-            |found| {
-                let config = view.expanded_config(&found.project, &found.spec);
-                let key = (found.id.into(), instance::BACKUPS_TARGET.of(&config)?);
-                wanted(key, instance::BACKUPS_SCHEDULE.of(&config))
-            },
-        );
-    let volumes =
-        view.volumes.values().filter(|found| found.is_ready() && !are_blocked(view, &found.project)).filter_map(
-            |found| {
-                let key = (found.id, volume::BACKUPS_TARGET.of(&found.config)?);
-                wanted(key, volume::BACKUPS_SCHEDULE.of(&found.config))
-            },
-        );
-    instances.chain(volumes).collect()
+    let allowed = view.ready_volumes().filter(|volume| !are_blocked(view, volume.project()));
+    let due = allowed.filter_map(|volume| {
+        let config = volume.config();
+        wanted((volume.id, instance::BACKUPS_TARGET.of(&config)?), instance::BACKUPS_SCHEDULE.of(&config))
+    });
+    due.collect()
 }
 
 /// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup
@@ -179,7 +169,7 @@ mod tests {
     use basalt_model::command::{InstanceCommand, PoolCommand, VolumeCommand};
     use basalt_model::generation::Expect;
     use basalt_model::instance::{Instance, MovePlan, Phase, Report};
-    use basalt_model::volume::Volume;
+    use basalt_model::volume::CustomVolume;
     use basalt_model::{ClusterState, Epoch, Generation, NodeId, SnapshotId, Version, testing};
     use basalt_raft::testing::LocalCluster;
 
@@ -193,7 +183,7 @@ mod tests {
         let backup_target =
             BackupTarget { config: testing::map(&[("schedule", "@daily")]), ..testing::backup_target("nas") };
         state.backup_targets.insert(backup_target.name.clone(), backup_target);
-        let volume = Volume { config: testing::map(config), ..testing::volume("default", "mail") };
+        let volume = CustomVolume { config: testing::map(config), ..testing::volume("default", "mail") };
         let id = volume.id;
         state.volumes.insert(id, volume);
         (state, id)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_model::command::{BackupCommand, SnapshotCommand, VolumeCommand};
+use basalt_model::command::BackupCommand;
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Command, ProposeError, StateView, Timestamp};
 use basalt_runtime::clock::Clock;
@@ -49,13 +49,11 @@ fn due(view: &StateView, now: Timestamp) -> Vec<Command> {
         Stage::Failed { .. } => created_at.plus_secs(FAILED) <= now,
         Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => false,
     };
-    let instances = view.snapshots.values().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
-    let instances = instances.map(|s| Command::Snapshot(SnapshotCommand::Delete { instance: s.instance, id: s.id }));
-    let volumes = view.volume_snapshots.values().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
-    let volumes = volumes.map(|s| Command::Volume(VolumeCommand::DeleteSnapshot { volume: s.volume, id: s.id }));
+    let snapshots = view.all_snapshots().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
+    let snapshots = snapshots.filter_map(|s| Some(view.volume(s.volume)?.delete_snapshot(s.id)));
     let backups = view.backups.values().filter(|backup| is_over(&backup.stage, backup.created_at, backup.expires_at));
     let backups = backups.map(|backup| BackupCommand::Delete { volume: backup.volume, id: backup.id });
-    instances.chain(volumes).chain(backups.map(Command::Backup)).collect()
+    snapshots.chain(backups.map(Command::Backup)).collect()
 }
 
 #[cfg(test)]
@@ -63,17 +61,18 @@ mod tests {
     use std::sync::Arc;
 
     use basalt_model::backup::{Backup, Options, Subject};
-    use basalt_model::instance::{Kind, Origin, Spec};
+    use basalt_model::command::{SnapshotCommand, VolumeCommand};
+    use basalt_model::instance::{Instance, Kind, Origin, Spec};
     use basalt_model::snapshot::Snapshot;
-    use basalt_model::volume::VolumeSnapshot;
-    use basalt_model::{BackupName, ClusterState, InstanceId, SnapshotId, SnapshotName, Version, VolumeId};
+    use basalt_model::volume::CustomVolume;
+    use basalt_model::{BackupName, ClusterState, InstanceId, SnapshotId, SnapshotName, Version, VolumeId, testing};
 
     use super::*;
 
     fn snapshot(number: u128, stage: Stage, expires_at: u64) -> Snapshot {
         Snapshot {
             id: SnapshotId(uuid::Uuid::from_u128(number)),
-            instance: InstanceId(uuid::Uuid::from_u128(1)),
+            volume: InstanceId(uuid::Uuid::from_u128(1)).into(),
             name: SnapshotName::new(format!("s{number}")).unwrap(),
             created_at: Timestamp(1),
             expires_at: Timestamp(expires_at),
@@ -95,6 +94,9 @@ mod tests {
     #[test]
     fn only_expired_and_old_failed_ones_are_due() {
         let mut state = ClusterState::default();
+        let (root, custom) = (InstanceId(uuid::Uuid::from_u128(1)), VolumeId(uuid::Uuid::from_u128(2)));
+        state.instances.insert(root, Instance { id: root, ..testing::instance("c1") });
+        state.volumes.insert(custom, CustomVolume { id: custom, ..testing::volume("default", "data") });
         let failed = || Stage::Failed { reason: String::new() };
         for one in [
             snapshot(1, Stage::Ready, 0),
@@ -103,18 +105,18 @@ mod tests {
             snapshot(4, failed(), 0),
             snapshot(5, Stage::Pending, 5),
         ] {
-            state.snapshots.insert((one.instance, one.id), one);
+            state.snapshots.insert((one.instance(), one.id), one);
         }
         // Those of volumes count alike.
         for one in [snapshot(6, Stage::Ready, 0), snapshot(7, Stage::Ready, 1_000_000_000)] {
-            let volume = VolumeId(uuid::Uuid::from_u128(2));
+            let volume = custom;
             let Snapshot { id, name, created_at, expires_at, stage, size, .. } = one;
-            let (description, config) = Default::default();
-            let one = VolumeSnapshot { id, volume, name, description, config, created_at, expires_at, stage, size };
+            let spec = Default::default();
+            let one = Snapshot { id, volume, name, spec, created_at, expires_at, stage, size };
             state.volume_snapshots.insert((volume, id), one);
         }
         for one in [snapshot(8, Stage::Ready, 0), snapshot(9, Stage::Ready, 1_000_000_000), snapshot(10, failed(), 0)] {
-            let volume = VolumeId(one.instance.0);
+            let volume = one.volume;
             let (name, subject) = (BackupName::new("b").unwrap(), Subject::Instance(Box::new(one.spec)));
             let Snapshot { id, created_at, expires_at, stage, .. } = one;
             let options = Options::default();

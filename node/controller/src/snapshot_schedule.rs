@@ -76,7 +76,7 @@ mod tests {
     use basalt_model::command::VolumeCommand;
     use basalt_model::instance::Config;
     use basalt_model::member::{Health, Member};
-    use basalt_model::volume::Volume;
+    use basalt_model::volume::CustomVolume;
     use basalt_model::{ClusterState, Command, NodeId, ProjectName, Version, testing};
 
     use super::*;
@@ -85,7 +85,7 @@ mod tests {
     async fn what_is_busy_gets_its_snapshot_afterwards() {
         let cluster = basalt_raft::testing::LocalCluster::begun(testing::init());
         let config = testing::map(&[("snapshots.schedule", "@daily")]);
-        let volume = Volume { config, ..testing::volume("default", "mail") };
+        let volume = CustomVolume { config, ..testing::volume("default", "mail") };
         let (id, epoch, report) = (volume.id, volume.epoch, basalt_model::volume::Report::Ready);
         for command in [
             Command::Pool(basalt_model::command::PoolCommand::Add(testing::pool("default"))),
@@ -111,13 +111,13 @@ mod tests {
             state.projects.insert(project.name.clone(), project);
         }
         let daily = testing::map(&[("snapshots.schedule", "@daily"), ("snapshots.expiry", "1d")]);
-        let volume = |name: &str, project: &str, config: &Config| Volume {
+        let volume = |name: &str, project: &str, config: &Config| CustomVolume {
             project: ProjectName::new(project).unwrap(),
             config: config.clone(),
             ..testing::volume("default", name)
         };
         let idle = Config::new();
-        let away = Volume { owner: NodeId(2), ..volume("d", "default", &daily) };
+        let away = CustomVolume { owner: NodeId(2), ..volume("d", "default", &daily) };
         let all = [volume("a", "default", &daily), volume("b", "default", &idle), volume("c", "guarded", &daily), away];
         for volume in all {
             state.volumes.insert(volume.id, volume);

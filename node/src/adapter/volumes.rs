@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{Cluster, Fingerprint, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
@@ -62,7 +62,7 @@ impl Volumes for NodeVolumes {
         self.store(pool).ok().is_none_or(|store| store.volumes.limits_files())
     }
 
-    async fn receive(&self, volume: &Volume) -> Result<Box<dyn VolumeUpload>, PortError> {
+    async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError> {
         let store = self.store(&volume.pool)?;
         let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
         let Built::New(mut build) = store.streams.build(&to, None).await.map_err(error)? else {

@@ -178,7 +178,7 @@ fn shared(state: &ClusterState) -> Shared<'_> {
 #[cfg(test)]
 mod tests {
     use basalt_model::command::{PoolCommand, VolumeCommand};
-    use basalt_model::volume::{Origin, Volume};
+    use basalt_model::volume::{CustomVolume, Origin};
     use basalt_model::{Command, testing};
     use basalt_raft::testing::LocalCluster;
 
@@ -189,7 +189,7 @@ mod tests {
         let cluster = LocalCluster::begun(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("p")))).unwrap();
         let [first, second] = ["a", "b"].map(|name| {
-            let volume = Volume { origin: Origin::Recovered, ..testing::volume("p", name) };
+            let volume = CustomVolume { origin: Origin::Recovered, ..testing::volume("p", name) };
             let id = volume.id;
             let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
             cluster.apply(&Command::Volume(create)).unwrap();

@@ -148,7 +148,7 @@ impl Planner {
     }
 
     fn is_known(&self, id: VolumeId) -> bool {
-        self.state.instances.contains_key(&InstanceId(id.0)) || self.state.volumes.contains_key(&id)
+        self.state.volume(id).is_some()
     }
 
     fn member(&self, node: NodeId) -> String {

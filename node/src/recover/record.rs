@@ -9,8 +9,8 @@ use basalt_model::network::Network;
 use basalt_model::pool::Pool;
 use basalt_model::profile::Profile;
 use basalt_model::project::Project;
-use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, InstanceId, NodeId, PoolName, ProjectName, VolumeId};
 use basalt_storage::RECORD;
 use basalt_storage::confined::Tree;
@@ -44,7 +44,7 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Subject {
     Instance { instance: Box<Instance>, snapshots: Vec<Snapshot> },
-    Volume { volume: Box<Volume>, snapshots: Vec<VolumeSnapshot> },
+    Volume { volume: Box<CustomVolume>, snapshots: Vec<Snapshot<VolumeSpec>> },
 }
 
 impl Subject {
@@ -85,7 +85,7 @@ impl Record {
     fn of_instance(state: &ClusterState, me: NodeId, instance: &Instance) -> Option<Due> {
         let here = matches!(instance.placement, Placement::On { node, .. } if node == me);
         let pending = &instance.pending;
-        if !here || !instance.made() || instance.pending_restore().is_some() || pending.refresh.is_some() {
+        if !here || !instance.made() || instance.job().is_some() {
             return None;
         }
         let pool = state.root_pool(&instance.project, &instance.spec)?;
@@ -105,12 +105,12 @@ impl Record {
         Some(Due { pool, record, replaced: pending.restore.map_or(0, |restore| restore.request) })
     }
 
-    fn of_volume(state: &ClusterState, me: NodeId, volume: &Volume) -> Option<Due> {
+    fn of_volume(state: &ClusterState, me: NodeId, volume: &CustomVolume) -> Option<Due> {
         if volume.owner != me || !volume.is_ready() || volume.job.work.is_some() {
             return None;
         }
         let snapshots = state.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
-        let kept = Volume { job: Default::default(), ..volume.clone() };
+        let kept = CustomVolume { job: Default::default(), ..volume.clone() };
         let record = Record {
             format: FORMAT,
             cluster: state.cluster_id,
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_record_is_of_one_volume() {
-        let data = Volume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
+        let data = CustomVolume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
         let (mut state, id) = (ClusterState::default(), data.id);
         for command in [
             Command::Cluster(ClusterCommand::Init(Box::new(testing::init()))),

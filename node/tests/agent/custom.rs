@@ -9,7 +9,8 @@ use basalt_driver::State;
 use basalt_driver::fake::Op;
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{Intent, Kind, Phase};
-use basalt_model::volume::{Content, CopyOf, Origin, Report, Stage, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{Content, CopyOf, CustomVolume, Origin, Report, Stage, Work};
 use basalt_model::{
     Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, snapshot, testing,
 };
@@ -24,7 +25,7 @@ impl Node {
     }
 
     /// Creates a volume, and waits until it is there.
-    pub(crate) async fn made(&self, volume: Volume, snapshots: Vec<VolumeSnapshot>) -> VolumeId {
+    pub(crate) async fn made(&self, volume: CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> VolumeId {
         let id = volume.id;
         self.manage(VolumeCommand::Create { volume: Box::new(volume), snapshots });
         let stage = self.until(|view| {
@@ -83,13 +84,12 @@ impl Node {
     }
 }
 
-pub(crate) fn record(volume: VolumeId, stage: snapshot::Stage) -> VolumeSnapshot {
-    VolumeSnapshot {
+pub(crate) fn record(volume: VolumeId, stage: snapshot::Stage) -> Snapshot<VolumeSpec> {
+    Snapshot {
         id: SnapshotId(Uuid::now_v7()),
         volume,
         name: SnapshotName::new("s0").unwrap(),
-        description: String::new(),
-        config: BTreeMap::new(),
+        spec: VolumeSpec { description: String::new(), config: BTreeMap::new() },
         created_at: Timestamp(1),
         expires_at: Timestamp::NEVER,
         stage,
@@ -114,7 +114,7 @@ const DISK: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source"
 async fn a_volume_from_creation_to_removal() {
     let node = Node::begin().await;
     let config = testing::map(&[("initial.mode", "750")]);
-    let id = node.made(Volume { config, ..testing::volume("default", "data") }, Vec::new()).await;
+    let id = node.made(CustomVolume { config, ..testing::volume("default", "data") }, Vec::new()).await;
     assert_eq!(node.files("default", id).metadata().unwrap().mode() & 0o7777, 0o750);
     let diary = || node.files("default", id).join("diary");
     std::fs::write(diary(), "then").unwrap();
@@ -139,7 +139,7 @@ async fn a_moved_volume_takes_everything_along_and_leaves_nothing() {
     let new = record(moved.id, snapshot::Stage::Receiving);
     let taken = new.id;
     let copy = CopyOf { source: id, point: None, snapshots: vec![(old, taken)], moves: true };
-    let moved = node.made(Volume { origin: Origin::Copy(Box::new(copy)), ..moved }, vec![new]).await;
+    let moved = node.made(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..moved }, vec![new]).await;
     node.removed(id).await;
     let diary = || std::fs::read_to_string(node.files("other", moved).join("diary")).unwrap();
     assert_eq!(diary(), "now");
@@ -309,7 +309,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
 /// Starts a VM that has a 1 MiB volume as a disk.
 async fn vm_with_disk(node: &Node) -> (InstanceId, VolumeId) {
     let config = testing::map(&[("size", "1MiB")]);
-    let disk = Volume { content: Content::Block, config, ..testing::volume("default", "disk") };
+    let disk = CustomVolume { content: Content::Block, config, ..testing::volume("default", "disk") };
     let id = node.made(disk, Vec::new()).await;
     let mut vm = testing::instance("v1");
     vm.spec.kind = Kind::VirtualMachine;

@@ -3,7 +3,7 @@
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
-use basalt_model::volume::{Content, Origin, Volume};
+use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_model::{Cluster, Epoch, InstanceId, NodeId, Timestamp, VolumeId, testing};
 use basalt_storage::NewVolume;
 
@@ -25,7 +25,7 @@ impl Node {
     /// Creates a stopped instance with a volume on the other member.
     fn user_elsewhere(&self) -> (InstanceId, VolumeId) {
         self.join();
-        let volume = Volume { owner: OTHER, origin: Origin::Recovered, ..testing::volume("default", "data") };
+        let volume = CustomVolume { owner: OTHER, origin: Origin::Recovered, ..testing::volume("default", "data") };
         let data = volume.id;
         self.manage(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() });
         let id = self.user(OTHER);

@@ -11,7 +11,7 @@ use basalt_migration::vm_transport::{Line, OutgoingId};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, StateView, Timestamp, VolumeId, testing};
 use basalt_transfer::{Library, Request};
 use uuid::Uuid;
@@ -175,7 +175,8 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     vm.spec.kind = Kind::VirtualMachine;
     for (name, readonly) in [("data", "false"), ("fixed", "true")] {
         let config = testing::map(&[("size", "1MiB")]);
-        node.made(Volume { content: Content::Block, config, ..testing::volume("default", name) }, Vec::new()).await;
+        node.made(CustomVolume { content: Content::Block, config, ..testing::volume("default", name) }, Vec::new())
+            .await;
         let device = [("type", "disk"), ("pool", "default"), ("source", name), ("readonly", readonly)];
         vm.spec.devices.insert(name.into(), testing::map(&device));
     }

@@ -9,7 +9,8 @@ use axum::Router;
 use axum::extract::{self, WebSocketUpgrade};
 use basalt_lxd_migration::{NodeMigrations, Rsync};
 use basalt_model::command::{ClusterCommand, VolumeCommand};
-use basalt_model::volume::{Content, Origin, Stage, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{Content, CustomVolume, Origin, Stage, Work};
 use basalt_model::{Cluster, Command, PoolName, VolumeId, snapshot, testing};
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::migration::{Migrations, Payload, PayloadKind, Peer, Transport};
@@ -92,12 +93,12 @@ fn without_ours(message: Message) -> Message {
 async fn copy(
     (near, far): (&Node, &Node),
     ours: bool,
-    (volume, snapshots): (&Volume, &[&VolumeSnapshot]),
-    (to, wanted, refresh): (VolumeId, Vec<VolumeSnapshot>, bool),
+    (volume, snapshots): (&CustomVolume, &[&Snapshot<VolumeSpec>]),
+    (to, wanted, refresh): (VolumeId, Vec<Snapshot<VolumeSpec>>, bool),
     begin: VolumeCommand,
 ) {
     let payload_kind = if volume.content == Content::Files { PayloadKind::Files } else { PayloadKind::Disk };
-    let described = |one: &&VolumeSnapshot| wire::Snapshot {
+    let described = |one: &&Snapshot<VolumeSpec>| wire::Snapshot {
         name: one.name.to_string(),
         created_at: "2026-01-01T00:00:00Z".into(),
         ..wire::Snapshot::default()
@@ -118,7 +119,7 @@ async fn copy(
     };
     let (source, target, _tasks) = joined(ours).await;
     let (sender, receiver) = (near.migrations(), far.migrations());
-    let is_done = |volume: &&Volume| volume.stage == Stage::Ready && volume.job.work.is_none();
+    let is_done = |volume: &&CustomVolume| volume.stage == Stage::Ready && volume.job.work.is_none();
     let receiving = async {
         let mut incoming = receiver.open(target, payload_kind).await.unwrap();
         assert_eq!(incoming.snapshots().len(), snapshots.len());
@@ -186,7 +187,7 @@ async fn files_are_transferred_with_their_snapshots_and_refreshes() {
         std::fs::write(root.join("passing"), "").unwrap();
         let taken = near.cluster.view().volume_snapshots.get(&(id, taken)).unwrap().clone();
 
-        let copied = Volume { origin: Origin::External, ..testing::volume("default", "copy") };
+        let copied = CustomVolume { origin: Origin::External, ..testing::volume("default", "copy") };
         let arriving = record(copied.id, snapshot::Stage::Receiving);
         let (to, snapshots) = (copied.id, vec![arriving.clone()]);
         let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: snapshots.clone() };
@@ -213,14 +214,14 @@ async fn disks_are_transferred_byte_by_byte() {
         let (near, far) = (Node::begin().await, Node::begin().await);
         let config = testing::map(&[("size", "3MiB")]);
         let disk =
-            |name| Volume { content: Content::Block, config: config.clone(), ..testing::volume("default", name) };
+            |name| CustomVolume { content: Content::Block, config: config.clone(), ..testing::volume("default", name) };
         let volume = disk("disk");
         let id = near.made(volume.clone(), Vec::new()).await;
         let Attached::Device { disk: here, .. } = near.attached(id).await else { panic!("it is a disk") };
         let content: Vec<u8> =
             (0..3u32 << 20).map(|byte| if byte < 1 << 20 { 0 } else { (byte % 251) as u8 }).collect();
         std::fs::write(&here, &content).unwrap();
-        let copied = Volume { origin: Origin::External, ..disk("copy") };
+        let copied = CustomVolume { origin: Origin::External, ..disk("copy") };
         let to = copied.id;
         let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: Vec::new() };
         copy((&near, &far), ours, (&volume, &[]), (to, Vec::new(), false), create).await;
@@ -236,7 +237,7 @@ async fn an_aborted_copy_releases_its_source() {
     let id = near.made(volume.clone(), Vec::new()).await;
     // Larger than the session's window, so that the source cannot finish without the target.
     std::fs::write(near.files("default", id).join("large"), vec![1; 48 << 20]).unwrap();
-    let copied = Volume { origin: Origin::External, ..testing::volume("default", "copy") };
+    let copied = CustomVolume { origin: Origin::External, ..testing::volume("default", "copy") };
     let to = copied.id;
     let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: Vec::new() };
     let is_locked = || near.sender().pools.lock(id).try_write().is_none();

@@ -210,7 +210,7 @@ impl ClusterState {
         let profiles = self.profiles.values().filter(|profile| names(&profile.config));
         let profiles = profiles.map(|one| format!("/1.0/profiles/{}{}", one.name, one.project.suffix()));
         let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names(&volume.config));
-        instances.chain(profiles).chain(volumes.map(crate::volume::Volume::url)).collect()
+        instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()
     }
 }
 

@@ -48,6 +48,13 @@ impl PoolKind {
         }
     }
 
+    /// Returns where the data of a volume is that has this owner.
+    pub(crate) fn locality(self, owner: NodeId) -> Locality {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => Locality::Member(owner),
+        }
+    }
+
     /// Whether a pool on a file of its own can grow on a member whose driver has this version.
     pub fn can_grow(self, version: Option<&str>) -> bool {
         match self {
@@ -72,6 +79,15 @@ impl PoolKind {
             PoolKind::Btrfs => LEVEL_9,
         }
     }
+}
+
+/// Where the data of a volume is, as opposed to its owner, the member that may change it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Locality {
+    /// On the disks of one member. A change of owner copies the data.
+    Member(NodeId),
+    /// On storage that all members reach. No driver provides this yet.
+    Shared,
 }
 
 /// State of the pool on one member, as reported by its agent.

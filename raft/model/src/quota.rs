@@ -23,7 +23,7 @@ use crate::level::{LEVEL_9, LEVEL_10};
 use crate::limit::{self, Cpu, Memory};
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
-use crate::volume::{Origin, Stage, Volume};
+use crate::volume::{CustomVolume, Origin, Stage};
 use crate::{ClusterState, PoolName, ProjectName, Rejected, VolumeId};
 
 /// Resources that projects can limit.
@@ -204,7 +204,7 @@ fn networks(state: &ClusterState, project: &ProjectName) -> u64 {
 
 /// Whether a storage volume counts towards a resource of a project. One that could not be made takes no space, and nobody has
 /// asked for what a lost member has kept, until they edit or attach it.
-fn counts(state: &ClusterState, volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
+fn counts(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
         Resource::DiskIn(pool) => volume.pool == *pool,
@@ -231,7 +231,7 @@ fn volumes<'a>(
     state: &'a ClusterState,
     project: &'a ProjectName,
     resource: &'a Resource,
-) -> impl Iterator<Item = &'a Volume> {
+) -> impl Iterator<Item = &'a CustomVolume> {
     state.volumes.values().filter(move |volume| counts(state, volume, project, resource))
 }
 
@@ -239,14 +239,14 @@ fn volumes<'a>(
 /// of it and its copy counts: a project that has used up its limit can still move what it has.
 fn added(
     state: &ClusterState,
-    volume: &Volume,
+    volume: &CustomVolume,
     resource: &Resource,
     standbys: &BTreeMap<VolumeId, u64>,
 ) -> Option<u64> {
     let source = stored::predecessor(state, volume);
     let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
     let source = source.filter(|source| counts(state, source, &volume.project, resource));
-    Some(volume.size()?.saturating_sub(source.and_then(Volume::size).unwrap_or_default()).saturating_mul(copies))
+    Some(volume.size()?.saturating_sub(source.and_then(CustomVolume::size).unwrap_or_default()).saturating_mul(copies))
 }
 
 /// Use of one resource in a project.

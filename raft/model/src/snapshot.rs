@@ -1,4 +1,4 @@
-//! Snapshots of instances: the volume and the configuration at one point in time.
+//! Snapshots of volumes: the content and the configuration at one point in time.
 //!
 //! ```text
 //!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
@@ -12,10 +12,15 @@
 //! on disk and deleted after it, so data on disk always has a record. On disk the snapshot is named by its id, so a
 //! rename changes only the record.
 
-use serde::{Deserialize, Serialize};
+mod stored;
 
-use crate::instance::Spec;
-use crate::{InstanceId, SnapshotId, SnapshotName, Timestamp};
+use std::fmt::Debug;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::instance::{Config, Spec};
+use crate::{ClusterState, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId};
 
 /// Stage in the life of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,23 +52,40 @@ impl Stage {
     }
 }
 
-/// One snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Snapshot {
+/// One snapshot. `S` is the configuration that it saves: that of the instance, or a [`VolumeSpec`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Snapshot<S: ?Sized = Spec> {
     pub id: SnapshotId,
-    pub instance: InstanceId,
+    pub volume: VolumeId,
     pub name: SnapshotName,
     pub created_at: Timestamp,
     /// Time of its automatic deletion.
     pub expires_at: Timestamp,
-    /// The instance at the time of the snapshot.
-    pub spec: Spec,
     pub stage: Stage,
     /// Bytes that the snapshot used when it was taken, excluding shared data; 0 if unknown.
     pub size: u64,
+    /// The last field, so that a reference to any snapshot coerces to [`AnySnapshot`].
+    pub spec: S,
+}
+
+/// A snapshot of either kind of volume, for code that does not read its configuration.
+pub type AnySnapshot = Snapshot<dyn Debug + Send + Sync>;
+
+/// What the snapshot of a custom volume saves besides the content.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VolumeSpec {
+    pub description: String,
+    pub config: Config,
 }
 
 impl Snapshot {
+    /// Returns the instance whose root volume this is a snapshot of.
+    pub fn instance(&self) -> InstanceId {
+        InstanceId(self.volume.0)
+    }
+}
+
+impl<S: ?Sized> Snapshot<S> {
     /// Whether users see the snapshot: it is available, and its deletion has not been requested.
     pub fn is_ready(&self) -> bool {
         self.stage == Stage::Ready
@@ -72,5 +94,53 @@ impl Snapshot {
     /// Whether the snapshot occupies its name.
     pub fn holds_name(&self) -> bool {
         self.stage.holds_name()
+    }
+}
+
+impl ClusterState {
+    /// Returns a snapshot of any volume.
+    pub fn snapshot(&self, (volume, id): (VolumeId, SnapshotId)) -> Option<&AnySnapshot> {
+        match self.snapshots.get(&(InstanceId(volume.0), id)) {
+            Some(snapshot) => Some(snapshot),
+            None => self.volume_snapshots.get(&(volume, id)).map(|snapshot| snapshot as _),
+        }
+    }
+
+    pub(crate) fn snapshot_mut(&mut self, (volume, id): (VolumeId, SnapshotId)) -> Option<&mut AnySnapshot> {
+        // `get_mut` copies a part of a table even if it finds nothing, and readers compare tables by pointer first.
+        if self.volume_snapshots.contains_key(&(volume, id)) {
+            self.volume_snapshots.get_mut(&(volume, id)).map(|snapshot| snapshot as _)
+        } else {
+            self.snapshots.get_mut(&(InstanceId(volume.0), id)).map(|snapshot| snapshot as _)
+        }
+    }
+
+    /// Returns the snapshots of all volumes.
+    pub fn all_snapshots(&self) -> impl Iterator<Item = &AnySnapshot> {
+        let of_roots = self.snapshots.values().map(|snapshot| snapshot as &AnySnapshot);
+        of_roots.chain(self.volume_snapshots.values().map(|snapshot| snapshot as &AnySnapshot))
+    }
+
+    /// Returns the snapshots of any volume in any stage, oldest first.
+    pub fn snapshots_of_any(&self, id: VolumeId) -> impl Iterator<Item = &AnySnapshot> {
+        let of_root = self.snapshots_of(InstanceId(id.0)).map(|snapshot| snapshot as &AnySnapshot);
+        of_root.chain(self.snapshots_of_volume(id).map(|snapshot| snapshot as &AnySnapshot))
+    }
+
+    /// Returns the snapshots of an instance in any stage, oldest first.
+    pub fn snapshots_of(&self, id: InstanceId) -> impl Iterator<Item = &Snapshot> {
+        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
+        self.snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
+    }
+
+    /// Returns the available snapshot with this name.
+    pub fn snapshot_named(&self, id: InstanceId, name: &SnapshotName) -> Option<&Snapshot> {
+        self.snapshots_of(id).find(|s| s.is_ready() && s.name == *name)
+    }
+
+    /// Returns the snapshots of a storage volume in any stage, oldest first.
+    pub fn snapshots_of_volume(&self, id: VolumeId) -> impl Iterator<Item = &Snapshot<VolumeSpec>> {
+        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
+        self.volume_snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
     }
 }

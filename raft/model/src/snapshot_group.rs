@@ -11,7 +11,7 @@ use crate::device::{self, is_volume};
 use crate::instance::Instance;
 use crate::keys::disk;
 use crate::level::LEVEL_10;
-use crate::volume::{Content, Volume};
+use crate::volume::{Content, CustomVolume};
 use crate::{ClusterState, SnapshotId, VolumeId};
 
 /// The snapshot of one storage volume in a group.
@@ -39,7 +39,7 @@ impl GroupVolume {
 
 impl ClusterState {
     /// Returns the storage volumes that are saved with an instance, each with all devices that refer to it.
-    pub fn saved_volumes(&self, instance: &Instance) -> Vec<(&Volume, Vec<String>)> {
+    pub fn saved_volumes(&self, instance: &Instance) -> Vec<(&CustomVolume, Vec<String>)> {
         let owner = instance.placement.owner().filter(|_| self.feature_level >= LEVEL_10);
         let Some((node, _)) = owner else { return Vec::new() };
         let devices = self.expanded_devices(&instance.project, &instance.spec);
@@ -49,7 +49,7 @@ impl ClusterState {
             let is_saved = disk::BACKUP.of(properties).unwrap_or(volume.content != Content::Iso);
             is_saved.then(|| (volume, users.map(|(name, _)| name.clone()).collect()))
         });
-        let mut saved: Vec<(&Volume, Vec<String>)> = saved.collect();
+        let mut saved: Vec<(&CustomVolume, Vec<String>)> = saved.collect();
         saved.sort_by_key(|(volume, _)| volume.id);
         saved.dedup_by_key(|(volume, _)| volume.id);
         saved

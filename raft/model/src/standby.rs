@@ -43,8 +43,7 @@ impl ClusterState {
 
     /// Returns the owner of a root volume or a storage volume.
     pub fn volume_owner(&self, id: VolumeId) -> Option<NodeId> {
-        let root = || Some(self.instances.get(&InstanceId(id.0))?.placement.owner()?.0);
-        self.volumes.get(&id).map(|volume| volume.owner).or_else(root)
+        self.volume(id)?.owner().map(|(node, _)| node)
     }
 
     /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline, that

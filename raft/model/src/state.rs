@@ -21,9 +21,9 @@ use crate::pool::Pool;
 use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::snapshot_group::GroupVolume;
-use crate::volume::{Volume, VolumeSnapshot};
+use crate::volume::CustomVolume;
 use crate::warning::Warning;
 use crate::{
     AclKey, AliasKey, BackupTargetName, Epoch, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName,
@@ -102,7 +102,7 @@ pub struct ClusterState {
     pub snapshots_removed: u64,
     pub warnings: Table<WarningId, Warning>,
     /// Storage volumes of users; the root volumes of instances are not among them.
-    pub volumes: Table<VolumeId, Volume>,
+    pub volumes: Table<VolumeId, CustomVolume>,
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
     /// Level 9: the instance that a volume will move with to another member, and the epoch of that move. It remains
@@ -113,7 +113,7 @@ pub struct ClusterState {
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub abandoned_volumes: Table<VolumeId, BTreeSet<Epoch>>,
     /// Keyed by volume first, like `snapshots`.
-    pub volume_snapshots: Table<(VolumeId, SnapshotId), VolumeSnapshot>,
+    pub volume_snapshots: Table<(VolumeId, SnapshotId), Snapshot<VolumeSpec>>,
     /// Keyed by volume first, like `snapshots`.
     pub backups: Table<(VolumeId, SnapshotId), Backup>,
     /// Recently removed volumes, like `tombstones` for instances.

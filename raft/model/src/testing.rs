@@ -17,7 +17,7 @@ use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
 use crate::target::Target;
-use crate::volume::{self, Content, Stage, Volume};
+use crate::volume::{self, Content, CustomVolume, Stage};
 use crate::{
     BackupTargetName, Command, Epoch, Fingerprint, Generation, InstanceId, InstanceName, MemberName, NodeId, PoolName,
     ProfileName, ProjectName, Timestamp, VolumeId, VolumeName,
@@ -143,8 +143,8 @@ pub fn pool(name: &str) -> Pool {
 }
 
 /// Returns an empty file system on member 1 that is ready. Its id is derived from the name.
-pub fn volume(pool: &str, name: &str) -> Volume {
-    Volume {
+pub fn volume(pool: &str, name: &str) -> CustomVolume {
+    CustomVolume {
         id: VolumeId(id_of(name)),
         pool: PoolName::new(pool).expect("a valid name"),
         project: ProjectName::default_project(),

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use uuid::Uuid;
-
 use crate::acl::{Acl, Subject};
 use crate::device::{self, Device, Reference, Root};
 use crate::instance::{Config, Devices, Instance, Intent, Spec};
@@ -13,11 +11,10 @@ use crate::level::LEVEL_9;
 use crate::member::{EVERYBODY, Health, Member};
 use crate::network::nic::fixed;
 use crate::network::{Network, NetworkKind};
-use crate::snapshot::Snapshot;
-use crate::volume::Volume;
+use crate::volume::CustomVolume;
 use crate::{
-    AclKey, AliasKey, AliasName, ClusterState, ImageKey, InstanceId, InstanceName, MemberName, NetworkKey, NetworkName,
-    NodeId, PeerName, PoolName, ProjectName, SetKey, SnapshotId, SnapshotName, Version, VolumeId, keys,
+    AclKey, AliasKey, AliasName, ClusterState, ImageKey, InstanceName, MemberName, NetworkKey, NetworkName, NodeId,
+    PeerName, PoolName, ProjectName, SetKey, Version, VolumeId, keys,
 };
 
 /// Snapshot of the state at one version. Cheap to clone; never changes.
@@ -72,21 +69,9 @@ impl ClusterState {
         self.instances.concerning(node)
     }
 
-    /// Returns the snapshots of an instance in any stage, oldest first.
-    pub fn snapshots_of(&self, id: InstanceId) -> impl Iterator<Item = &Snapshot> {
-        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
-        self.snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
-    }
-
-    /// Returns the available snapshot with this name.
-    pub fn snapshot_named(&self, id: InstanceId, name: &SnapshotName) -> Option<&Snapshot> {
-        self.snapshots_of(id).find(|s| s.is_ready() && s.name == *name)
-    }
-
     /// Returns the project of a storage volume, or of the instance whose root volume this is.
     pub(crate) fn owning_project(&self, id: VolumeId) -> Option<&ProjectName> {
-        let of_instance = self.instances.get(&InstanceId(id.0)).map(|instance| &instance.project);
-        of_instance.or_else(|| self.volumes.get(&id).map(|volume| &volume.project))
+        Some(self.volume(id)?.project())
     }
 
     /// Returns the member with this name.
@@ -190,7 +175,7 @@ impl ClusterState {
     pub(crate) fn has(&self, project: &ProjectName, reference: Reference<'_>) -> bool {
         match reference {
             Reference::Pool(pool) => self.pools.contains_key(pool),
-            Reference::Volume(pool, volume) => self.volumes_named(pool, project, volume).any(Volume::is_ready),
+            Reference::Volume(pool, volume) => self.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
             Reference::Network(network) => self.network_of(project, network).is_some(),
             Reference::Acl(acl) => self.acls.contains_key(&self.meant(project, acl)),
             Reference::Bridge(_)
@@ -274,7 +259,7 @@ impl ClusterState {
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
     pub fn pool_users(&self, pool: &PoolName) -> Vec<String> {
         let mut users = self.users(|_, device| device.refers_to(Reference::Pool(pool)));
-        users.extend(self.volumes.values().filter(|v| v.pool == *pool && v.holds_name()).map(Volume::url));
+        users.extend(self.volumes.values().filter(|v| v.pool == *pool && v.holds_name()).map(CustomVolume::url));
         users
     }
 

@@ -1,39 +1,31 @@
-//! Storage volumes that users create: file systems, disks and ISO images, which any number of instances can have as
-//! devices, and which stay when those are deleted.
+//! Volumes: the root disks of instances, and the custom volumes that users create and attach.
 //!
-//! ```text
-//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
-//!                    |                                      ^
-//!                    +--owner--> Failed ----user Delete-----+
-//!
-//!  user Begin --> Job { number: 3, work: Some(..) } -owner--> Job { number: 3, work: None, failed }
-//! ```
-//! The user requests a change; the owner executes it and reports it under the volume's epoch. A volume never changes
-//! its pool, and changes its owner only along with an instance: see `attached_move`. Any other move is a copy that replaces its
-//! source once it is ready. On disk a volume is named by its id, so a rename changes only records.
+//! [`Volume`] is either kind. Snapshots, backups, jobs, transfers and waits are written against it, so that a feature works
+//! for both. Only the stored [`Record`] differs: a root volume is part of its instance's record and has its id. The two
+//! forms remain because members of released versions must compute the same state during a rolling upgrade.
 
 mod attached_move;
+mod custom;
 mod find;
 mod group;
+mod job;
 mod report;
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use custom::{COLLECTION, size};
+pub use custom::{CustomVolume, DISK_SIZE, Origin};
 pub use find::FEATURE;
 pub(crate) use find::has;
 pub use group::InstanceGroup;
+pub use job::{CopyOf, Job, JobRecord, Work};
 pub use report::Report;
 
-use crate::instance::Config;
-use crate::keys::volume;
-use crate::level::LEVEL_9;
-use crate::{
-    Epoch, Generation, NodeId, PoolName, ProjectName, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName,
-    snapshot,
-};
-
-/// Size of a disk whose user does not say any, in bytes.
-pub const DISK_SIZE: u64 = 10 << 30;
+use crate::instance::{self, Config, Instance, Intent, Kind};
+use crate::pool::{Locality, Pool};
+use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId};
 
 /// What a volume holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -60,72 +52,6 @@ impl Content {
     }
 }
 
-/// One volume. The root volumes of instances have no such record.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Volume {
-    pub id: VolumeId,
-    pub pool: PoolName,
-    /// A project that has volumes of its own.
-    pub project: ProjectName,
-    /// Unique in the pool and project on this member: other members may have a volume of the same name.
-    pub name: VolumeName,
-    /// The member that has the data, chosen by the proposer.
-    #[serde(rename = "home")]
-    pub owner: NodeId,
-    /// Stamped on the data, and part of every report.
-    pub epoch: Epoch,
-    pub content: Content,
-    pub origin: Origin,
-    pub description: String,
-    /// Keys of [`crate::keys::volume`].
-    pub config: Config,
-    pub created_at: Timestamp,
-    /// Counter of user edits to the name, the description and the configuration.
-    pub generation: Generation,
-    pub stage: Stage,
-    #[serde(default)]
-    pub job: Job,
-}
-
-/// Initial content of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Origin {
-    Empty,
-    Copy(Box<CopyOf>),
-    /// Another program or server sends the content, once: if it is lost on the way, the volume has failed.
-    External,
-    /// Its owner found it complete while it was unknown to the cluster.
-    Recovered,
-    /// Level 9: its owner was lost while it had an instance with this disk, and another member has since taken over.
-    Abandoned,
-}
-
-impl Origin {
-    /// Returns the lowest feature level at which all members know such an origin.
-    pub(crate) fn since(&self) -> u32 {
-        match self {
-            Origin::Empty | Origin::Copy(_) | Origin::External | Origin::Recovered | Origin::Abandoned => LEVEL_9,
-        }
-    }
-
-    /// Whether the owner has the complete volume before the cluster knows about it.
-    pub(crate) fn is_found(&self) -> bool {
-        matches!(self, Origin::Recovered | Origin::Abandoned)
-    }
-}
-
-/// Source of a copy, or of a refresh.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyOf {
-    pub source: VolumeId,
-    /// Snapshot to copy; `None` copies the source as it is when the copy is made.
-    pub point: Option<SnapshotId>,
-    /// Snapshots to copy along, oldest first: the id in the source, and the id in the copy.
-    pub snapshots: Vec<(SnapshotId, SnapshotId)>,
-    /// Whether the copy takes the place of its source, which is deleted then.
-    pub moves: bool,
-}
-
 /// Stage in the life of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
@@ -141,118 +67,178 @@ pub enum Stage {
     Deleting,
 }
 
-/// The latest work on the content of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Job {
-    /// Counter of the volume's jobs.
-    pub number: u64,
-    /// `None` once the job has ended.
-    pub work: Option<Work>,
-    /// Why the last job failed, if it did.
-    pub failed: Option<String>,
-}
-
-/// Work that replaces the content of a volume. No guest may use the volume meanwhile.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Work {
-    Restore(SnapshotId),
-    /// Makes the volume equal to another one. Its own snapshots stay.
-    Refresh(Box<CopyOf>),
-    /// A refresh whose content comes from another program or server.
-    Receive,
-}
-
-impl Work {
-    /// Says what happens to the volume.
-    fn verb(&self) -> &'static str {
-        match self {
-            Work::Restore(_) => "is being restored",
-            Work::Refresh(_) | Work::Receive => "is being refreshed",
+impl From<Kind> for Content {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Container => Content::Files,
+            Kind::VirtualMachine => Content::Block,
         }
     }
 }
 
-/// A snapshot of a volume. Its stages are those of snapshots of instances; none is ever `Former`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeSnapshot {
-    pub id: SnapshotId,
-    pub volume: VolumeId,
-    pub name: SnapshotName,
-    pub description: String,
-    /// Configuration of the volume at that time.
-    pub config: Config,
-    pub created_at: Timestamp,
-    /// Time of its automatic deletion.
-    pub expires_at: Timestamp,
-    pub stage: snapshot::Stage,
-    /// Bytes that the snapshot used when it was taken, excluding shared data; 0 if unknown.
-    pub size: u64,
+/// The record in which a volume is stored.
+#[derive(Debug, Clone, Copy)]
+pub enum Record<'a> {
+    Root(&'a Instance),
+    Custom(&'a CustomVolume),
 }
 
-impl Volume {
-    /// Whether instances can use the volume.
-    pub fn is_ready(&self) -> bool {
-        self.stage == Stage::Ready
+/// A root volume or a custom volume, in one version of the state.
+#[derive(Clone, Copy)]
+pub struct Volume<'a> {
+    pub id: VolumeId,
+    pub record: Record<'a>,
+    pub state: &'a ClusterState,
+}
+
+impl ClusterState {
+    /// Returns the volume with this id, in any stage.
+    pub fn volume(&self, id: impl Into<VolumeId>) -> Option<Volume<'_>> {
+        let id = id.into();
+        let root = self.instances.get(&InstanceId(id.0)).map(|instance| Volume::root(self, instance));
+        root.or_else(|| self.volumes.get(&id).map(|volume| Volume::custom(self, volume)))
     }
 
-    /// Whether users see the volume, and its name is taken.
-    pub fn holds_name(&self) -> bool {
-        match self.stage {
-            Stage::Pending | Stage::Ready | Stage::Failed { .. } => true,
-            Stage::Deleting => false,
+    /// Returns the volumes that exist on their members, root volumes first.
+    pub fn ready_volumes(&self) -> impl Iterator<Item = Volume<'_>> {
+        let roots = self.instances.values().map(|instance| Volume::root(self, instance));
+        let custom = self.volumes.values().map(|volume| Volume::custom(self, volume));
+        roots.chain(custom).filter(|volume| volume.stage() == Stage::Ready)
+    }
+}
+
+impl<'a> Volume<'a> {
+    pub fn root(state: &'a ClusterState, instance: &'a Instance) -> Self {
+        Volume { id: instance.id.into(), record: Record::Root(instance), state }
+    }
+
+    pub fn custom(state: &'a ClusterState, volume: &'a CustomVolume) -> Self {
+        Volume { id: volume.id, record: Record::Custom(volume), state }
+    }
+
+    /// Returns the instance whose root volume this is.
+    pub fn instance(self) -> Option<&'a Instance> {
+        match self.record {
+            Record::Root(instance) => Some(instance),
+            Record::Custom(_) => None,
         }
     }
 
-    /// Returns the size in bytes that the user has chosen, or the default one. A file system may have none.
-    pub fn size(&self) -> Option<u64> {
-        size(self.content, &self.config)
-    }
-
-    /// Returns the source that the owner is currently copying from.
-    pub fn copies(&self) -> Option<&CopyOf> {
-        match (&self.stage, &self.origin, &self.job.work) {
-            (Stage::Pending, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
-            (Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting, _, _) => None,
+    pub fn project(self) -> &'a ProjectName {
+        match self.record {
+            Record::Root(instance) => &instance.project,
+            Record::Custom(volume) => &volume.project,
         }
     }
 
-    /// Whether it will replace another volume, which remains in use until this one is complete.
-    pub fn is_successor(&self) -> bool {
-        self.copies().is_some_and(|copy| copy.moves)
+    /// Returns the API path below which its snapshots and backups are, without `?project=`.
+    pub fn path(self) -> String {
+        match self.record {
+            Record::Root(instance) => format!("/1.0/instances/{}", instance.name),
+            Record::Custom(volume) => format!("/1.0/{COLLECTION}/{}", volume.path()),
+        }
     }
 
-    /// Returns the URL of the volume.
-    pub fn url(&self) -> String {
-        format!("/1.0/{COLLECTION}/{}{}", self.path(), self.project.suffix())
+    pub fn content(self) -> Content {
+        match self.record {
+            Record::Root(instance) => instance.spec.kind.into(),
+            Record::Custom(volume) => volume.content,
+        }
     }
 
-    /// Returns the end of the volume's URL, below the storage pools.
-    pub(crate) fn path(&self) -> String {
-        format!("{}/volumes/custom/{}", self.pool, self.name.in_url())
+    pub fn stage(self) -> Stage {
+        match self.record {
+            Record::Root(instance) if instance.run.intent == Intent::Deleted => Stage::Deleting,
+            Record::Root(instance) if instance.made() => Stage::Ready,
+            Record::Root(instance) => match instance.current_report().filter(|_| instance.settled()) {
+                Some(report) => Stage::Failed { reason: report.reason.clone().unwrap_or_default() },
+                None => Stage::Pending,
+            },
+            Record::Custom(volume) => volume.stage.clone(),
+        }
+    }
+
+    /// Returns its configuration; for a root volume, the expanded one of its instance. The keys for snapshots and backups
+    /// are the same in both.
+    pub fn config(self) -> Config {
+        match self.record {
+            Record::Root(instance) => self.state.expanded_config(&instance.project, &instance.spec),
+            Record::Custom(volume) => volume.config.clone(),
+        }
+    }
+
+    /// Returns one value of [`Volume::config`], without copying the others.
+    pub fn config_value(self, key: &str) -> Option<&'a str> {
+        match self.record {
+            Record::Root(instance) => self.state.config_value(&instance.project, &instance.spec, key),
+            Record::Custom(volume) => volume.config.get(key).map(String::as_str),
+        }
+    }
+
+    pub fn pool_name(self) -> Option<PoolName> {
+        match self.record {
+            Record::Root(instance) => self.state.root_pool(&instance.project, &instance.spec),
+            Record::Custom(volume) => Some(volume.pool.clone()),
+        }
+    }
+
+    pub fn pool(self) -> Option<&'a Pool> {
+        self.state.pools.get(&self.pool_name()?)
+    }
+
+    /// Returns the only member that may change the volume, and its epoch. `None` until an instance is placed.
+    pub fn owner(self) -> Option<(NodeId, Epoch)> {
+        match self.record {
+            Record::Root(instance) => instance.placement.owner(),
+            Record::Custom(volume) => Some((volume.owner, volume.epoch)),
+        }
+    }
+
+    /// Returns where the data is. This follows from the pool's driver, so it is not stored.
+    pub fn locality(self) -> Option<Locality> {
+        let (owner, _) = self.owner()?;
+        Some(self.pool().map_or(Locality::Member(owner), |pool| pool.kind.locality(owner)))
+    }
+
+    /// Whether a member can access the data without copying it.
+    pub fn reachable_from(self, node: NodeId) -> bool {
+        self.locality().is_some_and(|locality| match locality {
+            Locality::Member(member) => member == node,
+            Locality::Shared => true,
+        })
+    }
+
+    /// Returns the instances that have the volume as a disk.
+    pub fn users(self) -> Vec<&'a Instance> {
+        match self.record {
+            Record::Root(instance) => vec![instance],
+            Record::Custom(volume) => self.state.instances_with(volume).collect(),
+        }
+    }
+
+    /// Whether the volume waits for content from outside the cluster.
+    pub fn awaits_content(self) -> bool {
+        match (self.stage(), self.record) {
+            (Stage::Pending, Record::Root(instance)) => instance.spec.origin == instance::Origin::External,
+            (Stage::Pending, Record::Custom(volume)) => volume.origin == Origin::External,
+            (Stage::Ready, _) => self.job().is_some_and(|job| job.work == Work::Receive),
+            (Stage::Failed { .. } | Stage::Deleting, _) => false,
+        }
     }
 }
 
-/// Collection below `/1.0` that has all volumes.
-pub(crate) const COLLECTION: &str = "storage-pools";
-
-/// Returns the size in bytes of a volume with this configuration. As with stock servers, 0 is none.
-pub(crate) fn size(content: Content, config: &Config) -> Option<u64> {
-    let default = match content {
-        Content::Files | Content::Iso => None,
-        Content::Block => Some(DISK_SIZE),
-    };
-    volume::SIZE.of(config).filter(|size| *size > 0).or(default)
+/// Names the volume as users know it: `instance web`, or `storage volume data`.
+impl fmt::Display for Volume<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.record {
+            Record::Root(instance) => write!(f, "instance {}", instance.name),
+            Record::Custom(volume) => write!(f, "storage volume {}", volume.name),
+        }
+    }
 }
 
-impl VolumeSnapshot {
-    /// Whether users see the snapshot: it is available, and its deletion has not been requested.
-    pub fn is_ready(&self) -> bool {
-        self.stage == snapshot::Stage::Ready
-    }
-
-    /// Whether the snapshot occupies its name.
-    pub fn holds_name(&self) -> bool {
-        self.stage.holds_name()
+impl fmt::Debug for Volume<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.record.fmt(f)
     }
 }

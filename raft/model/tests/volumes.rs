@@ -5,6 +5,7 @@
 mod backup_targets;
 mod backups;
 mod failover;
+mod kinds;
 mod moves;
 mod world;
 
@@ -17,7 +18,7 @@ use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage as Taken};
 use basalt_model::testing::{self, map};
-use basalt_model::volume::{Content, CopyOf, Job, Origin, Report, Stage, Volume, Work};
+use basalt_model::volume::{Content, CopyOf, CustomVolume, JobRecord, Origin, Report, Stage, Work};
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Command, Epoch, ProjectName, Rejected, SnapshotName, Timestamp, VolumeId, WarningId, quota};
 
@@ -38,7 +39,7 @@ fn a_volume_comes_and_goes() {
     assert!(matches!(world.refused(Command::Volume(other)), Rejected::Stale(_)));
     world.ok(report(1, Report::Ready));
     assert!(matches!(world.refused(create(volume(2, "data"), &[])), Rejected::AlreadyExists { .. }));
-    world.made(Volume { owner: B, ..volume(2, "data") });
+    world.made(CustomVolume { owner: B, ..volume(2, "data") });
     assert_eq!(world.0.volumes_named(&pool("p"), &ProjectName::default_project(), &name("data")).count(), 2);
 
     world.ok(world.attach("a", Some(&mount("data"))));
@@ -75,7 +76,7 @@ fn one_that_cannot_be_made_is_not_in_use() {
     let mut world = World::new();
     world.made(volume(1, "data"));
     world.ok(profile(Some(&mount("data"))));
-    world.ok(create(Volume { owner: B, ..volume(2, "data") }, &[]));
+    world.ok(create(CustomVolume { owner: B, ..volume(2, "data") }, &[]));
     world.ok(report(2, Report::Failed { reason: "no space".into() }));
     world.ok(delete(2));
     world.busy(delete(1), "in use");
@@ -107,7 +108,7 @@ fn devices_follow_a_new_name() {
 fn instances_on_other_members_keep_their_volume_of_that_name() {
     let mut world = World::new();
     world.made(volume(1, "data"));
-    world.made(Volume { owner: B, ..volume(2, "data") });
+    world.made(CustomVolume { owner: B, ..volume(2, "data") });
     world.place("b", B);
     for instance in ["a", "b"] {
         world.ok(world.attach(instance, Some(&mount("data"))));
@@ -125,10 +126,10 @@ fn instances_on_other_members_keep_their_volume_of_that_name() {
     assert!(refused.contains("storage volume data is on node2"), "{refused}");
 }
 
-fn moved(source: u128, to: Volume) -> Command {
+fn moved(source: u128, to: CustomVolume) -> Command {
     let snapshots = [snapshot(to.id.0.as_u128(), 2)];
     let copy = CopyOf { source: id(source), point: None, snapshots: vec![(shot(1), shot(2))], moves: true };
-    create(Volume { origin: Origin::Copy(Box::new(copy)), ..to }, &snapshots)
+    create(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..to }, &snapshots)
 }
 
 #[test]
@@ -137,12 +138,12 @@ fn a_volume_that_moves_takes_its_devices_along() {
     world.made(volume(1, "data"));
     world.taken(1, 1);
     world.ok(world.attach("a", Some(&mount("data"))));
-    let away = moved(1, Volume { pool: pool("q"), ..volume(2, "new") });
+    let away = moved(1, CustomVolume { pool: pool("q"), ..volume(2, "new") });
     world.ok(run("a", Intent::Running));
     world.busy(away.clone(), "used by instance a");
     world.ok(run("a", Intent::Stopped));
     world.settle("a");
-    let beyond = world.refused(moved(1, Volume { owner: B, ..volume(2, "data") })).to_string();
+    let beyond = world.refused(moved(1, CustomVolume { owner: B, ..volume(2, "data") })).to_string();
     assert!(beyond.contains("used by instance a") && beyond.contains("detach it first"), "{beyond}");
     world.ok(away);
     // Nothing that is written from now on would come along.
@@ -164,11 +165,11 @@ fn a_move_leaves_nothing_behind() {
     let mut world = World::new();
     world.made(volume(1, "data"));
     world.taken(1, 1);
-    let to = Volume { pool: pool("q"), ..volume(2, "data") };
+    let to = CustomVolume { pool: pool("q"), ..volume(2, "data") };
     let moved = |point, snapshots: Vec<_>| {
         let incoming: Vec<_> = snapshots.iter().map(|_| snapshot(2, 2)).collect();
         let copy = CopyOf { source: id(1), point, snapshots, moves: true };
-        create(Volume { origin: Origin::Copy(Box::new(copy)), ..to.clone() }, &incoming)
+        create(CustomVolume { origin: Origin::Copy(Box::new(copy)), ..to.clone() }, &incoming)
     };
     let all = || vec![(shot(1), shot(2))];
     world.busy(moved(None, Vec::new()), "snapshot s1 would be lost");
@@ -187,8 +188,8 @@ fn the_source_of_a_copy_stays_until_the_copy_is_made() {
         world.made(volume(1, "data"));
         world.taken(1, 1);
         let copy = CopyOf { source: id(1), point: Some(shot(1)), snapshots: Vec::new(), moves: false };
-        let copy = Volume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "copy") };
-        let disk = Volume { content: Content::Block, ..copy.clone() };
+        let copy = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "copy") };
+        let disk = CustomVolume { content: Content::Block, ..copy.clone() };
         assert!(matches!(world.refused(create(disk, &[])), Rejected::Invalid { .. }));
         world.ok(create(copy, &[]));
         for command in [delete(1), forget(1, 1), begin(1, Work::Restore(shot(1)), &[])] {
@@ -217,12 +218,12 @@ fn a_restore_and_what_must_wait_for_it() {
     }
     let ended = |job, failed: Option<&str>| report(1, Report::Ended { job, failed: failed.map(str::to_owned) });
     world.ok(ended(1, Some("no space")));
-    assert_eq!(world.volume(1).job, Job { number: 1, work: None, failed: Some("no space".into()) });
+    assert_eq!(world.volume(1).job, JobRecord { number: 1, work: None, failed: Some("no space".into()) });
     world.ok(restore);
     world.ok(ended(1, None));
     assert!(world.volume(1).job.work.is_some(), "that was the first one");
     world.ok(ended(2, None));
-    assert_eq!(world.volume(1).job, Job { number: 2, work: None, failed: None });
+    assert_eq!(world.volume(1).job, JobRecord { number: 2, work: None, failed: None });
     world.ok(run("a", Intent::Running));
 }
 
@@ -254,7 +255,7 @@ fn snapshots_arrive_with_the_content_or_never() {
 #[test]
 fn a_snapshot_that_is_gone_does_not_come_back() {
     let mut world = World::new();
-    world.made(Volume { config: map(&[("size", "1GiB")]), ..volume(1, "data") });
+    world.made(CustomVolume { config: map(&[("size", "1GiB")]), ..volume(1, "data") });
     let take = Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(1, 1))));
     world.ok(take.clone());
     world.ok(take.clone());
@@ -263,7 +264,7 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.ok(report(1, Report::Taken { snapshot: shot(1), size: 1 }));
     let found = world.0.snapshots_of_volume(id(1)).next().unwrap();
     assert_eq!(found.stage, Taken::Failed { reason: "no space".into() });
-    assert_eq!(found.config["size"], "1GiB");
+    assert_eq!(found.spec.config["size"], "1GiB");
     world.taken(1, 2);
     let edit = |number, to: &str| {
         Command::Volume(VolumeCommand::UpdateSnapshot {
@@ -288,7 +289,7 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
 #[test]
 fn disks_grow_and_have_one_writer() {
     let mut world = World::new();
-    let disk = Volume { content: Content::Block, ..volume(1, "disk") };
+    let disk = CustomVolume { content: Content::Block, ..volume(1, "disk") };
     world.made(disk);
     let [drive, path] = [
         &[("type", "disk"), ("pool", "p"), ("source", "disk")][..],
@@ -317,7 +318,7 @@ fn a_disk_gets_no_content_that_is_larger() {
     let mut world = World::new();
     let disk = |number, size| {
         let config = map(&[("size", size)]);
-        Volume { content: Content::Block, config, ..volume(number, &format!("disk{number}")) }
+        CustomVolume { content: Content::Block, config, ..volume(number, &format!("disk{number}")) }
     };
     world.made(disk(1, "20GiB"));
     world.taken(1, 1);
@@ -326,7 +327,7 @@ fn a_disk_gets_no_content_that_is_larger() {
     let copy = |point| Box::new(CopyOf { source: id(1), point, snapshots: Vec::new(), moves: false });
     for command in [
         begin(2, Work::Refresh(copy(None)), &[]),
-        create(Volume { origin: Origin::Copy(copy(None)), ..disk(3, "25GiB") }, &[]),
+        create(CustomVolume { origin: Origin::Copy(copy(None)), ..disk(3, "25GiB") }, &[]),
     ] {
         assert!(matches!(world.refused(command), Rejected::Invalid { field, .. } if field == "config.size"));
     }
@@ -349,8 +350,8 @@ fn a_new_instance_is_placed_where_its_volumes_are() {
 #[test]
 fn pools_and_members_with_volumes_stay() {
     let mut world = World::new();
-    world.made(Volume { owner: B, pool: pool("q"), ..volume(1, "data") });
-    world.made(Volume { owner: B, ..volume(2, "data") });
+    world.made(CustomVolume { owner: B, pool: pool("q"), ..volume(1, "data") });
+    world.made(CustomVolume { owner: B, ..volume(2, "data") });
     let remove_pool = Command::Pool(PoolCommand::Remove(pool("q")));
     world.busy(remove_pool.clone(), "/1.0/storage-pools/q/volumes/custom/data");
     world.ok(delete(1));
@@ -384,10 +385,10 @@ fn projects_have_volumes_of_their_own_or_those_of_all() {
         world.ok(Command::Project(ProjectCommand::Add(project)));
     }
     let [own, plain] = ["own", "plain"].map(|name| ProjectName::new(name).unwrap());
-    let beyond = world.refused(create(Volume { project: plain.clone(), ..volume(1, "data") }, &[]));
+    let beyond = world.refused(create(CustomVolume { project: plain.clone(), ..volume(1, "data") }, &[]));
     assert!(matches!(beyond, Rejected::Invalid { field, .. } if field == "project"));
     world.made(volume(1, "data"));
-    world.made(Volume { project: own.clone(), ..volume(2, "own data") });
+    world.made(CustomVolume { project: own.clone(), ..volume(2, "own data") });
     let with = |name: &str, project: &ProjectName, source: &str| {
         let mut new = Instance { project: project.clone(), ..testing::instance(name) };
         new.spec.devices = testing::root_disk("p");
@@ -412,7 +413,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     let own = ProjectName::new("own").unwrap();
     let sized = |number, size: &str| {
         let config = map(&[("size", size)]);
-        create(Volume { project: own.clone(), config, ..volume(number, &format!("v{number}")) }, &[])
+        create(CustomVolume { project: own.clone(), config, ..volume(number, &format!("v{number}")) }, &[])
     };
     world.ok(set_project("own", &[("limits.disk", "5GiB"), ("limits.disk.pool.q", "0")]));
     let none = "must have a size";
@@ -428,9 +429,10 @@ fn volumes_count_towards_the_limits_of_their_project() {
     assert_eq!(shares[&quota::Resource::Disk].used, 3 << 30);
     // What moves counts once.
     let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
-    let there = Volume { project: own.clone(), owner: B, origin: Origin::Copy(Box::new(copy)), ..volume(3, "v1") };
+    let there =
+        CustomVolume { project: own.clone(), owner: B, origin: Origin::Copy(Box::new(copy)), ..volume(3, "v1") };
     for (number, size, is_there) in [(3, "4GiB", false), (4, "4GiB", true)] {
-        let there = Volume { id: id(number), config: map(&[("size", size)]), ..there.clone() };
+        let there = CustomVolume { id: id(number), config: map(&[("size", size)]), ..there.clone() };
         world.ok(create(there, &[]));
         assert!(world.refused(sized(2, "2GiB")).to_string().contains("would use 6144MiB"));
         world.ok(report(number, if is_there { Report::Ready } else { Report::Failed { reason: "no space".into() } }));
@@ -439,7 +441,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     world.ok(sized(2, "3GiB"));
     // What a lost member has kept takes its space anyway.
     let config = map(&[("size", "9GiB")]);
-    world.ok(create(Volume { project: own.clone(), origin: Origin::Abandoned, config, ..volume(5, "v5") }, &[]));
+    world.ok(create(CustomVolume { project: own.clone(), origin: Origin::Abandoned, config, ..volume(5, "v5") }, &[]));
     world.ok(sized(6, "2GiB"));
 }
 
@@ -450,7 +452,7 @@ fn an_instance_from_elsewhere_has_its_owner_from_the_start() {
     new.spec.origin = instance::Origin::External;
     let taken = Snapshot {
         id: shot(1),
-        instance: new.id,
+        volume: new.id.into(),
         name: SnapshotName::new("s1").unwrap(),
         created_at: Timestamp(1),
         expires_at: Timestamp::NEVER,
@@ -477,7 +479,7 @@ fn an_instance_from_elsewhere_has_its_owner_from_the_start() {
 #[test]
 fn what_went_with_its_member_can_come_back() {
     let mut world = World::new();
-    world.made(Volume { owner: B, ..volume(1, "data") });
+    world.made(CustomVolume { owner: B, ..volume(1, "data") });
     world.place("b", B);
     let lost = world.get("b").clone();
     let root = VolumeId::from(lost.id);
@@ -495,7 +497,7 @@ fn what_went_with_its_member_can_come_back() {
     back.spec.origin = instance::Origin::External;
     world.ok(Command::Instance(InstanceCommand::Import { instance: Box::new(back), snapshots: Vec::new() }));
     world.settle("b");
-    world.ok(create(Volume { origin: Origin::Recovered, ..volume(1, "data") }, &[]));
+    world.ok(create(CustomVolume { origin: Origin::Recovered, ..volume(1, "data") }, &[]));
     assert!(world.0.volumes.get(&id(1)).unwrap().is_ready(), "a disk that is slow to appear must not make it fail");
     world.ok(delete(1));
     world.ok(report(1, Report::Gone));

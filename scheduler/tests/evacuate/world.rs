@@ -7,7 +7,7 @@ use basalt_model::member::{Health, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::target::Target;
-use basalt_model::volume::{Origin, Volume};
+use basalt_model::volume::{CustomVolume, Origin};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NodeId, Rejected, Timestamp,
     VolumeId, testing,
@@ -73,7 +73,7 @@ impl World {
     /// A storage volume on a member, and the devices of an instance that has it.
     pub(crate) fn volume(&mut self, (pool, name): (&str, &str), node: u64) -> Value {
         let id = VolumeId(uuid::Uuid::from_u128(self.0.volumes.len() as u128 + 1000));
-        let volume = Volume { id, owner: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
+        let volume = CustomVolume { id, owner: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
         self.ok(Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }));
         json!({"data": {"type": "disk", "pool": pool, "source": name, "path": "/data"}})
     }

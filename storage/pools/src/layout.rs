@@ -7,7 +7,7 @@ use basalt_model::keys::volume::{
     INITIAL_GID, INITIAL_MODE, INITIAL_UID, ZFS_BLOCKSIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA,
 };
 use basalt_model::pool::PoolKind;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Epoch, NodeId, PoolName, ProjectName};
 use basalt_step::StepError;
 use basalt_storage::{Accounting, Content, Initial, NewVolume, Store};
@@ -26,17 +26,9 @@ pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Resul
     Ok(Root { size, ..root })
 }
 
-/// Returns the content type of an instance's root volume.
-pub fn content(kind: Kind) -> Content {
-    match kind {
-        Kind::Container => Content::Files,
-        Kind::VirtualMachine => Content::Block,
-    }
-}
-
 /// Returns the volume that an instance has on this root disk.
 pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
-    let volume = NewVolume::root(instance.id, epoch, content(instance.spec.kind), root.size);
+    let volume = NewVolume::root(instance.id, epoch, instance.spec.kind.into(), root.size);
     NewVolume { accounting: accounting(view, &root.pool), ..volume }
 }
 
@@ -55,7 +47,7 @@ pub fn attached_volumes<'a>(
     state: &'a ClusterState,
     node: NodeId,
     instance: &Instance,
-) -> Vec<(String, VolumeDisk, &'a Volume)> {
+) -> Vec<(String, VolumeDisk, &'a CustomVolume)> {
     // Most clusters have none, and this is asked often.
     if state.volumes.is_empty() {
         return Vec::new();
@@ -68,7 +60,7 @@ pub fn attached_volumes<'a>(
 }
 
 /// Returns how a volume is made in its pool.
-pub fn custom_volume(store: &Store, volume: &Volume) -> NewVolume {
+pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
     let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
     let (size, block_size) = (possible(store, volume, volume.size()), ZFS_BLOCKSIZE.of(config));
@@ -77,12 +69,12 @@ pub fn custom_volume(store: &Store, volume: &Volume) -> NewVolume {
 }
 
 /// Returns what the size of a volume means to its pool.
-pub fn volume_accounting(volume: &Volume) -> Accounting {
+pub fn volume_accounting(volume: &CustomVolume) -> Accounting {
     let config = &volume.config;
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
 }
 
 /// Omits the size of a file system in a pool that does not support size limits. Users are notified when they set it.
-fn possible(store: &Store, volume: &Volume, size: Option<u64>) -> Option<u64> {
+fn possible(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
     size.filter(|_| volume.content != Content::Files || store.volumes.limits_files())
 }

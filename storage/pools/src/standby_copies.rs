@@ -16,7 +16,7 @@ use basalt_driver::host::boot_id;
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::{VOLATILE_UUID, VOLATILE_UUID_GENERATION};
 use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{InstanceGroup, Volume};
+use basalt_model::volume::{CustomVolume, InstanceGroup};
 use basalt_model::{ClusterState, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
 use basalt_runtime::host_info;
@@ -59,7 +59,7 @@ impl Disk {
     }
 
     /// Returns the present one of a storage volume: the number of its jobs that have ended.
-    pub fn of_volume(volume: &Volume) -> Self {
+    pub fn of_volume(volume: &CustomVolume) -> Self {
         Disk(Uuid::from_u128(volume.job.number.saturating_sub(volume.job.work.is_some().into()).into()))
     }
 
@@ -333,24 +333,24 @@ mod tests {
     #[tokio::test]
     async fn a_round_counts_until_a_volume_is_attached_replaced_or_copied_with_another_group() {
         use basalt_model::testing;
-        use basalt_model::volume::{Job, Work};
+        use basalt_model::volume::{JobRecord, Work};
 
         let dir = tempfile::tempdir().unwrap();
         let copies = || Copies::read(dir.path().to_owned());
         let [web, db] = ["web", "db"].map(testing::instance);
         let [data, logs, new] =
-            [1, 2, 3].map(|id| Volume { id: VolumeId(Uuid::from_u128(id)), ..testing::volume("p", "v") });
+            [1, 2, 3].map(|id| CustomVolume { id: VolumeId(Uuid::from_u128(id)), ..testing::volume("p", "v") });
         let record = async |id: InstanceId, volumes: &[VolumeId]| {
             let copied = |id| (id, Copied { disk: Disk::default(), state: None, unfit: None });
             let round = volumes.iter().copied().chain([id.into()]).map(copied).collect();
             copies().record(&[(id, moment(1, 1))], &round).await.unwrap();
         };
-        let counts = |volumes: &[&Volume]| {
+        let counts = |volumes: &[&CustomVolume]| {
             copies().round(&InstanceGroup { instances: vec![&web], volumes: volumes.to_vec() }).is_some()
         };
         record(web.id, &[data.id, logs.id]).await;
         assert!(counts(&[&data, &logs]) && counts(&[&data]) && !counts(&[&data, &new]));
-        let with_job = |work| Volume { job: Job { number: 1, work, failed: None }, ..data.clone() };
+        let with_job = |work| CustomVolume { job: JobRecord { number: 1, work, failed: None }, ..data.clone() };
         assert!(counts(&[&with_job(Some(Work::Receive))]) && !counts(&[&with_job(None)]));
         record(db.id, &[logs.id]).await;
         assert!(counts(&[&data]) && !counts(&[&logs]));

@@ -169,7 +169,7 @@ pub(super) fn clean_up(world: &mut World, at: NodeId) {
     }
     let failed = |s: &&Snapshot| matches!(s.stage, Stage::Failed { .. });
     let failed: Vec<_> =
-        world.nodes[&at].replica.state.snapshots.values().filter(failed).map(|s| (s.instance, s.id)).collect();
+        world.nodes[&at].replica.state.snapshots.values().filter(failed).map(|s| (s.instance(), s.id)).collect();
     for (instance, id) in failed {
         request(world, Goal::Other, Command::Snapshot(SnapshotCommand::Delete { instance, id }));
     }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use basalt_agent::instance::plan::{Actual, Desired, FoundVolume};
+use basalt_agent::instance::plan::{Actual, Desired};
+use basalt_agent::volume::plan::FoundVolume;
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::StopMode;
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId};

@@ -4,8 +4,8 @@ use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{instance, volume as keys};
 use basalt_model::pool::Pool;
-use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{Content, Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp};
 use basalt_port::clock;
 use basalt_types::backup_file::{Config, Index};
@@ -66,7 +66,7 @@ pub(crate) fn describe(
         }
         Owner::Volume(found) => {
             let all = view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
-            let mut all: Vec<&VolumeSnapshot> = all.collect();
+            let mut all: Vec<&Snapshot<VolumeSpec>> = all.collect();
             all.sort_by_key(|one| (one.created_at, one.id));
             (of_volume(found, subject, &all), all.iter().map(|one| one.id).collect())
         }
@@ -133,7 +133,7 @@ fn add_root(view: &StateView, project: &ProjectName, spec: &Spec, devices: &mut 
     }
 }
 
-fn of_volume(found: &Volume, subject: &Subject, snapshots: &[&VolumeSnapshot]) -> Config {
+fn of_volume(found: &CustomVolume, subject: &Subject, snapshots: &[&Snapshot<VolumeSpec>]) -> Config {
     let (description, config) = match subject {
         Subject::Volume { description, config } => (description, config),
         Subject::Instance(_) => (&found.description, &found.config),
@@ -149,11 +149,11 @@ fn of_volume(found: &Volume, subject: &Subject, snapshots: &[&VolumeSnapshot]) -
         project: found.project.to_string(),
         created_at: clock::text(found.created_at),
     };
-    let of_snapshot = |one: &&VolumeSnapshot| wire::Snapshot {
+    let of_snapshot = |one: &&Snapshot<VolumeSpec>| wire::Snapshot {
         name: one.name.to_string(),
-        description: one.description.clone(),
+        description: one.spec.description.clone(),
         content_type: found.content.as_str().into(),
-        config: without_initial(&one.config),
+        config: without_initial(&one.spec.config),
         created_at: clock::text(one.created_at),
         expires_at: Some(clock::text(one.expires_at)),
     };

@@ -6,8 +6,8 @@
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::Instance;
-use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::CustomVolume;
 use basalt_model::{Command, InstanceId, VolumeId};
 use basalt_port::backups::{BackupFile, Growth};
 use basalt_port::volumes::IncomingVolume;
@@ -28,7 +28,7 @@ use crate::{instance_resource, volume_resource, wait};
 #[derive(Debug)]
 pub(crate) enum Record {
     Instance(Box<Instance>, Vec<Snapshot>),
-    Volume(Box<Volume>, Vec<VolumeSnapshot>),
+    Volume(Box<CustomVolume>, Vec<Snapshot<VolumeSpec>>),
 }
 
 /// A backup that will be restored. All checks are done.

@@ -15,10 +15,7 @@ const MIB: u64 = 1 << 20;
 /// Returns the bytes by which the limits of its project let a volume grow; `None` if there are none. The root volume of an
 /// instance has the instance's id.
 pub(crate) fn spare(view: &StateView, id: VolumeId) -> Option<u64> {
-    let project = match view.instances.get(&InstanceId(id.0)) {
-        Some(instance) => &instance.project,
-        None => &view.volumes.get(&id)?.project,
-    };
+    let project = view.volume(id)?.project();
     let shares = quota::shares(view, view.projects.get(project)?);
     let left = |resource: Resource| {
         let share = shares.get(&resource)?;
@@ -77,7 +74,7 @@ mod tests {
     use std::sync::Arc;
 
     use basalt_model::project::Project;
-    use basalt_model::volume::{Origin, Stage, Volume};
+    use basalt_model::volume::{CustomVolume, Origin, Stage};
     use basalt_model::{ClusterState, Version, testing};
 
     use super::*;
@@ -87,13 +84,13 @@ mod tests {
         let mut state = ClusterState::default();
         let project = Project { config: testing::map(&[("limits.disk", "10MiB")]), ..testing::project("default") };
         state.projects.insert(project.name.clone(), project);
-        let [first, second] = ["a", "b"].map(|name| Volume {
+        let [first, second] = ["a", "b"].map(|name| CustomVolume {
             origin: Origin::External,
             stage: Stage::Pending,
             config: testing::map(&[("size", "1MiB")]),
             ..testing::volume("default", name)
         });
-        let mut spare_of = |volume: Volume| {
+        let mut spare_of = |volume: CustomVolume| {
             let id = volume.id;
             state.volumes.insert(id, volume);
             spare(&StateView::new(Version(1), Arc::new(state.clone())), id)

@@ -81,7 +81,7 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
 pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
     let (volume, source) = source(&call, &body)?;
-    refuse(wait::backup::lost_owner(&call.view, volume))?;
+    refuse(wait::lost_owner(&call.view, volume))?;
     let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),

@@ -14,7 +14,7 @@ use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::keys::{disk, instance, volume as volume_keys};
 use basalt_model::level::LEVEL_10;
 use basalt_model::target::Target;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{BackupTargetName, Command, InstanceId, ProjectName, VolumeId};
 use basalt_port::backup_targets::{Stored, StoredSeries};
 use basalt_port::backups::BackupFile;
@@ -209,7 +209,7 @@ async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: 
 }
 
 /// Removes the schedules of a volume, and marks it for deletion after a crash.
-fn make_temporary(volume: &mut Volume) {
+fn make_temporary(volume: &mut CustomVolume) {
     let unwanted = [
         volume_keys::BACKUPS_SCHEDULE.name(),
         volume_keys::BACKUPS_TARGET.name(),

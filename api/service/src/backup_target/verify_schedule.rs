@@ -79,7 +79,7 @@ fn last_scheduled(target: &BackupTarget, now: Timestamp) -> Option<Timestamp> {
 mod tests {
     use basalt_model::backup_target::{Series, Verified};
     use basalt_model::testing::{self, map};
-    use basalt_model::volume::Volume;
+    use basalt_model::volume::CustomVolume;
 
     use super::*;
 
@@ -87,7 +87,7 @@ mod tests {
     fn the_owner_tries_each_series_once_per_scheduled_time() {
         let hour = |number: u64| Timestamp(number * 60 * MINUTE);
         let target = BackupTarget { config: map(&[("verify.schedule", "@daily")]), ..testing::backup_target("nas") };
-        let volume = Volume { config: map(&[("backups.target", "nas")]), ..testing::volume("default", "mail") };
+        let volume = CustomVolume { config: map(&[("backups.target", "nas")]), ..testing::volume("default", "mail") };
         let (id, owner, other) = (volume.id, volume.owner, NodeId(9));
         let mut state = ClusterState::default();
         state.members.insert(owner, testing::member(owner, "m1"));

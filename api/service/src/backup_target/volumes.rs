@@ -11,7 +11,7 @@ use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::Instance;
 use basalt_model::keys::volume::VOLATILE_RESTORES;
 use basalt_model::level::LEVEL_10;
-use basalt_model::volume::{Report, Volume};
+use basalt_model::volume::{CustomVolume, Report};
 use basalt_model::{BackupTargetName, ClusterState, Command, PoolName, StateView, VolumeId, VolumeName, device};
 use basalt_port::backups::BackupFile;
 use basalt_types::backup_file::{AttachedVolume, Index};
@@ -34,7 +34,7 @@ pub(super) struct NewVolumes {
     pub(super) preview: Call,
     /// The index of the instance, whose devices refer to the new volumes.
     pub(super) index: Index,
-    pub(super) volumes: Vec<(Volume, Box<dyn BackupFile>)>,
+    pub(super) volumes: Vec<(CustomVolume, Box<dyn BackupFile>)>,
     pub(super) warnings: Vec<String>,
 }
 

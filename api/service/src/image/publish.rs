@@ -30,7 +30,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(bad)?;
     let requests = register::requests(&call, &post, None)?;
-    refuse(wait::lost_owner(&call.view, &instance))?;
+    refuse(wait::lost_owner(&call.view, instance.id))?;
     let Some((node, _)) = instance.placement.owner() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
     };

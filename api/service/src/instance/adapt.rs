@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::device::{self, Reference};
 use basalt_model::instance::Spec;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ProfileName, ProjectName, StateView};
 
 /// Gives `spec` the root disk of `present`: the instance has since moved to another pool, or `spec` does not have the
@@ -43,7 +43,7 @@ pub(crate) fn reported(profiles: &[ProfileName], devices: &BTreeMap<String, Stri
 fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> bool {
     match reference {
         Reference::Pool(pool) => view.pools.contains_key(pool),
-        Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(Volume::is_ready),
+        Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
         Reference::Network(network) => view.network_of(project, network).is_some(),
         Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
         // Only their member can check these.

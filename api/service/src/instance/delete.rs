@@ -38,7 +38,7 @@ pub(crate) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Er
 pub async fn delete(call: Call, name: String) -> Outcome {
     let instance = call.instance(&name)?;
     may_be_deleted(&call, &instance)?;
-    let lost = wait::lost_owner(&call.view, &instance);
+    let lost = wait::lost_owner(&call.view, instance.id);
     let delete = Command::Instance(InstanceCommand::SetRun {
         id: instance.id,
         intent: Intent::Deleted,

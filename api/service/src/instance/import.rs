@@ -126,7 +126,7 @@ pub(crate) fn record(
         let created_at = known.map_or(now, |snapshot| moment(&snapshot.created_at));
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
-            instance: id,
+            volume: id.into(),
             name: snapshot_name(old)?,
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: known.map_or(Timestamp::NEVER, |snapshot| moment(&snapshot.expires_at)),

@@ -53,7 +53,7 @@ impl Proposal {
     /// # Errors
     /// The instance cannot be changed as requested, or its owner is offline.
     fn of(call: &Call, instance: &Instance, body: &Rename, known: Downtime) -> Result<Self, Error> {
-        refuse(wait::lost_owner(&call.view, instance))?;
+        refuse(wait::lost_owner(&call.view, instance.id))?;
         let plan = plan(call, instance, body)?;
         let to = match call.target() {
             Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owner(instance)),
@@ -224,7 +224,7 @@ async fn delete_snapshots(call: &Call, id: InstanceId, (url, project): (&str, &P
             Ok(_) | Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
-        wait::snapshot_gone(&call.tasks, id, snapshot.id).await?;
+        wait::snapshot::gone(&call.tasks, id.into(), snapshot.id).await?;
         call.happened("instance-snapshot-deleted", format!("{url}/snapshots/{}", snapshot.name), Some(project));
     }
     Ok(())

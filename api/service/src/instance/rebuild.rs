@@ -54,7 +54,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
 
 /// Checks that the instance's owner is online.
 pub(crate) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
-    refuse(wait::lost_owner(&call.view, instance))
+    refuse(wait::lost_owner(&call.view, instance.id))
 }
 
 fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {

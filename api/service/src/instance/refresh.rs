@@ -88,13 +88,17 @@ fn differences(
 /// Sends only what has changed.
 async fn in_place(call: Call, target: Instance, source: CopyOf, obsolete: Vec<SnapshotId>) -> Outcome {
     let (id, expect) = (target.id, Some(target.generation));
-    let refresh = InstanceCommand::Refresh { id, source: Box::new(source.clone()), obsolete, expect };
+    let refresh = InstanceCommand::Refresh { id, source: Box::new(source), obsolete, expect };
     let command = Command::Instance(refresh);
     stopped::check(&call, &target, &command, RUNS)?;
     call.propose(command).await?;
+    // There is no job if it has ended already.
+    let job = call.latest().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
     let new = call.instance_operation("Refreshing instance", &target);
     call.start(new, |call, handle| async move {
-        wait::refreshed(&call.tasks, id, &source, &handle).await?;
+        handle.progress("fs_progress", "Refreshing the root file system");
+        let ended = wait::job::ended(&call.tasks, id.into(), job);
+        wait::following(&call.tasks, (&handle, "fs_progress"), id.into(), ended).await?;
         call.happened_to("instance-updated", &target);
         Ok(Map::new())
     })

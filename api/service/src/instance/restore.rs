@@ -25,7 +25,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
     let wanted = find_snapshot::find(call, instance, short)?;
     delete::may_be_replaced(call, instance)?;
-    refuse(wait::lost_owner(&call.view, instance))?;
+    refuse(wait::lost_owner(&call.view, instance.id))?;
     let memory = wanted.spec.saved_memory().filter(|_| stateful);
     if stateful && memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));

@@ -7,7 +7,7 @@ use basalt_model::device::VolumeDisk;
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{disk, volume};
 use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ProjectName, StateView};
 
 /// Most instances that a warning names, and most warnings: they are headers of a response.
@@ -53,7 +53,8 @@ pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance) -> Ve
 
 /// Takes the block volumes from an instance that another one has now, and that only one may have. Returns what was left out.
 pub(crate) fn detach_taken(view: &StateView, instance: &mut Instance) -> Vec<String> {
-    let is_exclusive = |found: &Volume| found.content == Content::Block && !volume::SECURITY_SHARED.of(&found.config);
+    let is_exclusive =
+        |found: &CustomVolume| found.content == Content::Block && !volume::SECURITY_SHARED.of(&found.config);
     let taken = volumes(view, instance).into_iter().filter(|(_, found)| is_exclusive(found));
     let mut left_out = Vec::new();
     for (device, found) in taken {
@@ -66,7 +67,7 @@ pub(crate) fn detach_taken(view: &StateView, instance: &mut Instance) -> Vec<Str
 
 /// Says which volumes a new instance shares with others. Nobody can change an ISO image.
 pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
-    let warning = |(device, found): (String, &Volume)| {
+    let warning = |(device, found): (String, &CustomVolume)| {
         let (name, users) = (&instance.name, users(view, instance, found)?);
         Some(format!(
             "{name} shares storage volume {}/{} with {users}. If they must not use the same data, replace device {device} \
@@ -79,7 +80,7 @@ pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
 }
 
 /// Returns the volumes that the devices of an instance mean on its member, or on any if it has none yet.
-fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Volume)> {
+fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let mut all = Vec::new();
     for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
@@ -91,7 +92,7 @@ fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Vol
 }
 
 /// Names the other instances that have a volume, if there are any. The caller may not be allowed to see other projects.
-fn users(view: &StateView, instance: &Instance, volume: &Volume) -> Option<String> {
+fn users(view: &StateView, instance: &Instance, volume: &CustomVolume) -> Option<String> {
     let others = view.instances_with(volume).filter(|user| user.id != instance.id);
     let name = |user: &Instance| {
         if user.project == instance.project {

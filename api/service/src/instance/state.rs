@@ -77,7 +77,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_off(&instance) {
         return stay_stopped(&call, &instance).await;
     }
-    let requested = match (requested(&call.view, &instance, &body), wait::lost_owner(&call.view, &instance)) {
+    let requested = match (requested(&call.view, &instance, &body), wait::lost_owner(&call.view, instance.id)) {
         // What its member last said about it does not count any more.
         (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
         (requested, _) => requested?,
@@ -101,7 +101,7 @@ async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
 
 /// Stores the requested change in the replicated state and returns the number of the request.
 async fn ask(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
-    refuse(wait::lost_owner(&call.view, instance))?;
+    refuse(wait::lost_owner(&call.view, instance.id))?;
     let (id, StateChange { intent, restart, stop, .. }, at) = (instance.id, requested, clock::now());
     let set = match requested.memory {
         Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },

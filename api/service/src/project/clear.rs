@@ -17,7 +17,7 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
     let held = call.view.instances.values().filter(|i| i.project == *project);
     let held: Vec<Instance> = held.cloned().collect();
     let mut waiting = held.iter().filter(|instance| !call.view.is_off(instance));
-    if let Some(lost) = waiting.find_map(|instance| wait::lost_owner(&call.view, instance)) {
+    if let Some(lost) = waiting.find_map(|instance| wait::lost_owner(&call.view, instance.id)) {
         return Err(lost);
     }
     for instance in &held {
@@ -32,7 +32,7 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
             // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
             // is repeated.
             let view = call.latest();
-            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_owner(&view, instance));
+            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_owner(&view, instance.id));
             return Err(lost.unwrap_or(error));
         }
         call.happened("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));

@@ -3,7 +3,7 @@
 use basalt_model::ClusterState;
 use basalt_model::keys::{pool, volume};
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_types::Map;
 
 use crate::error::Error;
@@ -71,7 +71,7 @@ fn checked(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, E
 ///
 /// # Errors
 /// Names every invalid key.
-pub(crate) fn copied(state: &ClusterState, source: &Volume, given: Map) -> Result<Map, Error> {
+pub(crate) fn copied(state: &ClusterState, source: &CustomVolume, given: Map) -> Result<Map, Error> {
     let given = if given.is_empty() { source.config.clone() } else { given };
     let mut config = checked(state, given, &source.config)?;
     let key = &volume::SIZE;
@@ -114,8 +114,9 @@ mod tests {
     #[test]
     fn a_copied_disk_never_shrinks() {
         let state = state();
-        let disk = |size| Volume { content: Content::Block, config: map(size), ..testing::volume("default", "disk") };
-        let copied = |source: &Volume, given: &[(&str, &str)]| copied(&state, source, map(given));
+        let disk =
+            |size| CustomVolume { content: Content::Block, config: map(size), ..testing::volume("default", "disk") };
+        let copied = |source: &CustomVolume, given: &[(&str, &str)]| copied(&state, source, map(given));
         let large = disk(&[("size", "20GiB"), ("user.a", "b")]);
         assert_eq!(copied(&large, &[]).unwrap(), large.config);
         assert_eq!(copied(&large, &[("user.c", "d")]).unwrap(), map(&[("size", "20GiB"), ("user.c", "d")]));

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::pool::Pool;
-use basalt_model::snapshot::Stage;
-use basalt_model::volume::{CopyOf, Origin, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
+use basalt_model::volume::{CopyOf, CustomVolume, Origin, Work};
 use basalt_model::{ClusterState, Command, SnapshotId, SnapshotName, Timestamp, VolumeId};
 use basalt_types::volume::{Post, Source};
 use serde_json::Map;
@@ -20,7 +20,7 @@ use crate::wait;
 
 pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (source, point) = source(&call, pool, &body.source)?;
-    refuse(wait::volume::lost_owner(&call.view, &source))?;
+    refuse(wait::lost_owner(&call.view, source.id))?;
     let content = source.content.as_str();
     if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
         return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
@@ -43,7 +43,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let description = if body.description.is_empty() { source.description } else { body.description };
     // Where nothing else is asked for, the copy is beside its source.
     let owner = if call.target().is_some() { volume.owner } else { source.owner };
-    let volume = Volume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
+    let volume = CustomVolume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
     let warning = edit::unlimited(&call, &volume);
     let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
@@ -63,7 +63,7 @@ fn copying(call: &Call) -> New {
 }
 
 /// Returns the volume to copy, as it was when the snapshot was taken if one is named.
-fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<SnapshotId>), Error> {
+fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(CustomVolume, Option<SnapshotId>), Error> {
     let pool = if wanted.pool.is_empty() { pool.name.clone() } else { call.pool(&wanted.pool)?.name };
     let project = if wanted.project.is_empty() { call.project()? } else { call.project_named(&wanted.project)? };
     let (name, point) = match wanted.name.split_once('/') {
@@ -82,16 +82,20 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<S
         None => Ok((volume.clone(), None)),
         Some(point) => {
             let point = find::existing(call, volume, point)?;
-            Ok((Volume { config: point.config, ..volume.clone() }, Some(point.id)))
+            Ok((CustomVolume { config: point.spec.config, ..volume.clone() }, Some(point.id)))
         }
     }
 }
 
 /// Returns the snapshots that a copy called `to` gets, oldest first, each with the id that it has in the source.
-pub(crate) fn copied(state: &ClusterState, source: &Volume, to: VolumeId) -> Vec<(SnapshotId, VolumeSnapshot)> {
-    let copy = |snapshot: &VolumeSnapshot| {
+pub(crate) fn copied(
+    state: &ClusterState,
+    source: &CustomVolume,
+    to: VolumeId,
+) -> Vec<(SnapshotId, Snapshot<VolumeSpec>)> {
+    let copy = |snapshot: &Snapshot<VolumeSpec>| {
         let id = SnapshotId(uuid::Uuid::now_v7());
-        (snapshot.id, VolumeSnapshot { id, volume: to, stage: Stage::Receiving, ..snapshot.clone() })
+        (snapshot.id, Snapshot { id, volume: to, stage: Stage::Receiving, ..snapshot.clone() })
     };
     state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy).collect()
 }
@@ -100,8 +104,8 @@ pub(crate) fn copied(state: &ClusterState, source: &Volume, to: VolumeId) -> Vec
 pub(crate) fn plan(
     source: VolumeId,
     point: Option<SnapshotId>,
-    snapshots: Vec<(SnapshotId, VolumeSnapshot)>,
-) -> (CopyOf, Vec<VolumeSnapshot>) {
+    snapshots: Vec<(SnapshotId, Snapshot<VolumeSpec>)>,
+) -> (CopyOf, Vec<Snapshot<VolumeSpec>>) {
     let ids = snapshots.iter().map(|(old, new)| (*old, new.id)).collect();
     (CopyOf { source, point, snapshots: ids, moves: false }, snapshots.into_iter().map(|(_, new)| new).collect())
 }
@@ -109,14 +113,14 @@ pub(crate) fn plan(
 /// Copies the source's content and any missing snapshots to `target`. Its own snapshots and its configuration are kept.
 async fn refresh(
     call: Call,
-    target: Volume,
-    (source, point): (Volume, Option<SnapshotId>),
+    target: CustomVolume,
+    (source, point): (CustomVolume, Option<SnapshotId>),
     wanted: &Source,
 ) -> Outcome {
     if source.id == target.id {
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
     }
-    refuse(wait::volume::lost_owner(&call.view, &target))?;
+    refuse(wait::lost_owner(&call.view, target.id))?;
     let mut snapshots =
         if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
     let renamed = {
@@ -128,7 +132,7 @@ async fn refresh(
     let job = edit::begin_work(&call, &target, begin).await?;
     let operation = call.start(copying(&call), |call, handle| async move {
         handle.progress("refresh_progress", format!("Refreshing {}", target.name));
-        let ended = wait::volume::ended(&call.tasks, target.id, job);
+        let ended = wait::job::ended(&call.tasks, target.id, job);
         wait::following(&call.tasks, (&handle, "refresh_progress"), target.id, ended).await?;
         call.happened("storage-volume-updated", url(&target), Some(&target.project));
         Ok(Map::new())
@@ -139,8 +143,8 @@ async fn refresh(
 /// Keeps only the snapshots missing from the target. One whose name is taken there by a snapshot with a different
 /// timestamp is renamed; returns a warning for each. A snapshot's timestamp is the same in every copy.
 pub(crate) fn missing(
-    snapshots: &mut Vec<(SnapshotId, VolumeSnapshot)>,
-    held: &[&VolumeSnapshot],
+    snapshots: &mut Vec<(SnapshotId, Snapshot<VolumeSpec>)>,
+    held: &[&Snapshot<VolumeSpec>],
     exclude_older: bool,
 ) -> Vec<String> {
     let times: BTreeSet<Timestamp> = held.iter().map(|snapshot| snapshot.created_at).collect();
@@ -169,13 +173,12 @@ pub(crate) fn missing(
 mod tests {
     use super::*;
 
-    fn snapshot(name: &str, at: u64) -> VolumeSnapshot {
-        VolumeSnapshot {
+    fn snapshot(name: &str, at: u64) -> Snapshot<VolumeSpec> {
+        Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: VolumeId(uuid::Uuid::nil()),
             name: SnapshotName::new(name).unwrap(),
-            description: String::new(),
-            config: Default::default(),
+            spec: VolumeSpec { description: String::new(), config: Default::default() },
             created_at: Timestamp(at),
             expires_at: Timestamp::NEVER,
             stage: Stage::Ready,
@@ -188,7 +191,7 @@ mod tests {
         let left = |source: &[(&str, u64)], target: &[(&str, u64)], exclude_older| {
             let source = source.iter().map(|(name, at)| snapshot(name, *at));
             let mut incoming: Vec<_> = source.map(|snapshot| (snapshot.id, snapshot)).collect();
-            let held: Vec<VolumeSnapshot> = target.iter().map(|(name, at)| snapshot(name, *at)).collect();
+            let held: Vec<Snapshot<VolumeSpec>> = target.iter().map(|(name, at)| snapshot(name, *at)).collect();
             let renamed = missing(&mut incoming, &held.iter().collect::<Vec<_>>(), exclude_older);
             let names: Vec<String> = incoming.into_iter().map(|(_, snapshot)| snapshot.name.to_string()).collect();
             (names, renamed.len())

@@ -3,7 +3,7 @@
 use basalt_model::Command;
 use basalt_model::command::VolumeCommand;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Origin, Volume};
+use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_types::volume::Post;
 
 use super::record::record;
@@ -46,7 +46,7 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     };
     let config = config::new(&call.view, pool, content, body.config)?;
     let volume = record(&call, (&pool.name, &body.name), (content, Origin::Empty), config)?;
-    let volume = Volume { description: body.description, ..volume };
+    let volume = CustomVolume { description: body.description, ..volume };
     if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < LEAST_DISK) {
         let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));

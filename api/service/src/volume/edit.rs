@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::{ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
 use basalt_model::pool::PoolKind;
-use basalt_model::volume::{Content, Volume, Work};
+use basalt_model::volume::{Content, CustomVolume, Work};
 use basalt_model::{Command, Fingerprint, PoolName, VolumeId};
 use basalt_types::volume::Put;
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     let given = body.config.unwrap_or_default();
     let given = if replaces { given } else { spec::merged(&volume.config, given) };
     let kept = || if replaces { String::new() } else { volume.description.clone() };
-    let changed = Volume {
+    let changed = CustomVolume {
         config: config::changed(&call.view, given, &volume.config)?,
         description: body.description.unwrap_or_else(kept),
         ..volume.clone()
@@ -64,7 +64,7 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
 }
 
 /// Returns a warning if nothing keeps the files of a volume within its size.
-pub(crate) fn unlimited(call: &Call, volume: &Volume) -> Option<String> {
+pub(crate) fn unlimited(call: &Call, volume: &CustomVolume) -> Option<String> {
     let has_limit = volume.content == Content::Files && volume.size().is_some();
     let is_ignored = has_limit && volume.owner == call.me() && !call.ports.volumes.limits_files(&volume.pool);
     is_ignored.then(|| {
@@ -74,7 +74,7 @@ pub(crate) fn unlimited(call: &Call, volume: &Volume) -> Option<String> {
 }
 
 /// Refuses a limit that the files of a volume exceed already.
-async fn has_space(call: &Call, wanted: &Volume) -> Result<(), Error> {
+async fn has_space(call: &Call, wanted: &CustomVolume) -> Result<(), Error> {
     let volumes = &call.ports.volumes;
     let Some(size) = wanted.size().filter(|_| wanted.content == Content::Files && wanted.owner == call.me()) else {
         return Ok(());
@@ -92,8 +92,8 @@ async fn has_space(call: &Call, wanted: &Volume) -> Result<(), Error> {
 }
 
 /// Refuses to reserve more space than the pool has.
-async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(), Error> {
-    let reserved = |volume: &Volume| volume.size().filter(|_| ZFS_RESERVE_SPACE.of(&volume.config)).unwrap_or(0);
+async fn can_reserve(call: &Call, present: &CustomVolume, wanted: &CustomVolume) -> Result<(), Error> {
+    let reserved = |volume: &CustomVolume| volume.size().filter(|_| ZFS_RESERVE_SPACE.of(&volume.config)).unwrap_or(0);
     let on_zfs = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
     if !on_zfs || wanted.owner != call.me() || reserved(wanted) <= reserved(present) {
         return Ok(());
@@ -110,19 +110,19 @@ async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(
 }
 
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
-async fn restore(call: &Call, volume: &Volume, name: &str) -> Outcome {
+async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
     let wanted = find::existing(call, volume, short)?;
-    refuse(wait::volume::lost_owner(&call.view, volume))?;
+    refuse(wait::lost_owner(&call.view, volume.id))?;
     let begin = VolumeCommand::Begin { id: volume.id, work: Work::Restore(wanted.id), snapshots: Vec::new() };
     let job = begin_work(call, volume, begin).await?;
-    wait::volume::ended(&call.tasks, volume.id, job).await?;
+    wait::job::ended(&call.tasks, volume.id, job).await?;
     call.happened("storage-volume-restored", url(volume), Some(&volume.project));
     outcome::done()
 }
 
 /// Proposes work on the content of a volume, and returns its number.
-pub(crate) async fn begin_work(call: &Call, volume: &Volume, begin: VolumeCommand) -> Result<u64, Error> {
+pub(crate) async fn begin_work(call: &Call, volume: &CustomVolume, begin: VolumeCommand) -> Result<u64, Error> {
     call.propose(Command::Volume(begin)).await?;
     // The proposal is already applied here. It may have ended by now, and other work have begun.
     Ok(call.latest().volumes.get(&volume.id).map_or(0, |volume| volume.job.number))
@@ -133,7 +133,7 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
         return delete_image(call, &place).await;
     }
     let volume = find::custom(&call, &place)?;
-    refuse(wait::volume::lost_owner(&call.view, &volume))?;
+    refuse(wait::lost_owner(&call.view, volume.id))?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
         .map_err(|error| with_users(&call, volume.id, error))?;

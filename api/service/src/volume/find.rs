@@ -1,25 +1,26 @@
 //! Finds the volume that a request names.
 
 use basalt_model::instance::{self, Instance};
-use basalt_model::volume::{Stage, Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Stage};
 use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
 
 use super::{Kind, Place};
 use crate::call::Call;
 use crate::error::Error;
-use crate::wait::volume::lost_owner;
+use crate::wait::lost_owner;
 
 /// Returns the volume that the path names, which a user has made.
 ///
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
-pub fn custom(call: &Call, place: &Place) -> Result<Volume, Error> {
+pub fn custom(call: &Call, place: &Place) -> Result<CustomVolume, Error> {
     call.other_target()?;
     custom_on(call, place, call.target())
 }
 
 /// Like [`custom`], for the volume that `member` has.
-pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Result<Volume, Error> {
+pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Result<CustomVolume, Error> {
     match place.kind()? {
         Kind::Custom => {}
         Kind::Root(_) => {
@@ -42,12 +43,13 @@ pub(crate) fn named<'a>(
     (pool, project): (&PoolName, &ProjectName),
     name: &str,
     member: Option<&str>,
-) -> Result<&'a Volume, Error> {
+) -> Result<&'a CustomVolume, Error> {
     let missing = || Error::NotFound(format!("Storage volume {name:?}"));
     let valid = VolumeName::new(name).map_err(|_| missing())?;
-    let owner = |volume: &Volume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
+    let owner = |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
     let all = view.volumes_named(pool, project, &valid);
-    let mut found: Vec<&Volume> = all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
+    let mut found: Vec<&CustomVolume> =
+        all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
     if found.iter().any(|volume| !volume.is_successor()) {
         found.retain(|volume| !volume.is_successor());
     }
@@ -66,7 +68,7 @@ pub(crate) fn named<'a>(
 ///
 /// # Errors
 /// Same as [`custom`]; or the volume is [`Error::Elsewhere`].
-pub async fn local(call: &mut Call, place: &Place) -> Result<Volume, Error> {
+pub async fn local(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
     // It, or another one of its name, may just have been created or deleted through another member.
     if custom(call, place).is_err() {
         call.confirm().await?;
@@ -76,7 +78,7 @@ pub async fn local(call: &mut Call, place: &Place) -> Result<Volume, Error> {
 }
 
 /// Returns the volume if this member has it, and the request may access its files.
-pub async fn with_files(call: &mut Call, place: &Place) -> Result<Volume, Error> {
+pub async fn with_files(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
     let volume = local(call, place).await?;
     here(call, &volume)?;
     if volume.stage != Stage::Ready {
@@ -93,9 +95,13 @@ pub async fn with_files(call: &mut Call, place: &Place) -> Result<Volume, Error>
 ///
 /// # Errors
 /// Its owner is offline.
-pub fn here(call: &Call, volume: &Volume) -> Result<(), Error> {
+pub fn here(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
-    if volume.owner == call.me() { Ok(()) } else { Err(lost_owner(&call.view, volume).map_or_else(away, Error::from)) }
+    if volume.owner == call.me() {
+        Ok(())
+    } else {
+        Err(lost_owner(&call.view, volume.id).map_or_else(away, Error::from))
+    }
 }
 
 /// Returns the instance whose root volume the path names.
@@ -115,7 +121,7 @@ pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instanc
 ///
 /// # Errors
 /// The volume has no snapshot of that name.
-pub fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
+pub fn existing(call: &Call, volume: &CustomVolume, name: &str) -> Result<Snapshot<VolumeSpec>, Error> {
     let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
     let found = all.find(|snapshot| snapshot.name.as_str() == name);
     let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));
@@ -135,7 +141,7 @@ mod tests {
     fn a_volume_on_its_way_is_where_it_was() {
         let source = testing::volume("default", "data");
         let copy = CopyOf { source: source.id, point: None, snapshots: Vec::new(), moves: true };
-        let incoming = Volume {
+        let incoming = CustomVolume {
             id: VolumeId(uuid::Uuid::from_u128(2)),
             owner: NodeId(2),
             origin: Origin::Copy(Box::new(copy)),

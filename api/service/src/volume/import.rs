@@ -3,7 +3,8 @@
 
 use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, DISK_SIZE, Origin, Volume, VolumeSnapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{Content, CustomVolume, DISK_SIZE, Origin};
 use basalt_model::{SnapshotId, StateView, Timestamp, snapshot};
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
@@ -41,7 +42,7 @@ pub(crate) fn checked(
 }
 
 /// Refuses a name that a volume has on any member. Devices could mean either of the two.
-fn free_name(view: &StateView, volume: &Volume) -> Result<(), Error> {
+fn free_name(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
     let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
     let member = view.members.get(&other.owner).map_or("another member", |member| member.name.as_str());
     Err(Error::Conflict(format!(
@@ -57,7 +58,7 @@ pub(crate) fn record(
     pool: &Pool,
     name: &str,
     index: &Index,
-) -> Result<(Volume, Vec<VolumeSnapshot>, Vec<String>), Error> {
+) -> Result<(CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>), Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
     let found = index.config.volume.as_ref().filter(|_| index.config.container.is_none());
     let Some(found) = found else {
@@ -81,19 +82,21 @@ pub(crate) fn record(
     let name = if name.is_empty() { old_name.as_str() } else { name };
     let config = config::new(&call.view, pool, content, own)?;
     let made = record::record(call, (&pool.name, name), (content, Origin::External), config)?;
-    let volume = Volume { description: found.description.clone(), ..made };
+    let volume = CustomVolume { description: found.description.clone(), ..made };
     let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
         let known = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
         let created_at = known.map_or(now, |known| moment(&known.created_at));
         let expires_at = known.and_then(|known| known.expires_at.as_deref());
-        snapshots.push(VolumeSnapshot {
+        snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: volume.id,
             name: snapshot_name(old)?,
-            description: known.map(|known| known.description.clone()).unwrap_or_default(),
-            config: accepted(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
+            spec: VolumeSpec {
+                description: known.map(|known| known.description.clone()).unwrap_or_default(),
+                config: accepted(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
+            },
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: expires_at.map_or(Timestamp::NEVER, moment),
             stage: snapshot::Stage::Receiving,

@@ -4,7 +4,7 @@ mod request;
 
 use basalt_model::backup::Subject;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_port::migration::{Payload, PayloadKind};
 use basalt_types::volume::{Post, Target};
 
@@ -28,7 +28,7 @@ pub(crate) async fn send(mut call: Call, place: &Place, target: Option<Target>, 
         name => Some(find::existing(&call, &volume, name)?),
     };
     let (description, config) = match &point {
-        Some(point) => (point.description.clone(), point.config.clone()),
+        Some(point) => (point.spec.description.clone(), point.spec.config.clone()),
         None => (volume.description.clone(), volume.config.clone()),
     };
     let with_snapshots = point.is_none() && !alone;
@@ -73,7 +73,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
 }
 
 /// Returns the earlier copy of that name. The first refresh has none.
-fn old(call: &Call, pool: &Pool, name: &str) -> Result<Option<Volume>, Error> {
+fn old(call: &Call, pool: &Pool, name: &str) -> Result<Option<CustomVolume>, Error> {
     let project = call.project()?;
     match find::named(&call.view, (&pool.name, &project), name, call.target()) {
         Ok(volume) => Ok(Some(volume.clone())),

@@ -1,7 +1,7 @@
 //! The record of a new volume.
 
 use basalt_model::instance::Config;
-use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
+use basalt_model::volume::{Content, CustomVolume, JobRecord, Origin, Stage};
 use basalt_model::{Epoch, Generation, PoolName, VolumeId, VolumeName};
 use basalt_port::clock;
 
@@ -17,8 +17,8 @@ pub(crate) fn record(
     (pool, name): (&PoolName, &str),
     (content, origin): (Content, Origin),
     config: Config,
-) -> Result<Volume, Error> {
-    Ok(Volume {
+) -> Result<CustomVolume, Error> {
+    Ok(CustomVolume {
         // Its beginning is the time, so volumes are listed in the order of their creation.
         id: VolumeId(uuid::Uuid::now_v7()),
         pool: pool.clone(),
@@ -33,6 +33,6 @@ pub(crate) fn record(
         created_at: clock::now(),
         generation: Generation(1),
         stage: Stage::Pending,
-        job: Job::default(),
+        job: JobRecord::default(),
     })
 }

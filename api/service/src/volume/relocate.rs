@@ -1,7 +1,7 @@
 //! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices follow a move.
 
 use basalt_model::command::VolumeCommand;
-use basalt_model::volume::{CopyOf, Job, Origin, Stage, Volume};
+use basalt_model::volume::{CopyOf, CustomVolume, JobRecord, Origin, Stage};
 use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
 use basalt_types::volume::Change;
 use serde_json::Map;
@@ -35,7 +35,7 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
     if (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
         return rename(&call, volume, name).await;
     }
-    let moved = Volume { owner, pool, project, name, ..volume.clone() };
+    let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };
     relocate(call, volume, moved).await
 }
 
@@ -59,26 +59,26 @@ fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
     }
 }
 
-async fn rename(call: &Call, volume: Volume, name: VolumeName) -> Outcome {
+async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome {
     call.propose(Command::Volume(VolumeCommand::Rename { id: volume.id, name: name.clone() })).await?;
-    let url = url(&Volume { name, ..volume.clone() });
+    let url = url(&CustomVolume { name, ..volume.clone() });
     call.happened("storage-volume-renamed", url.clone(), Some(&volume.project));
     outcome::created(&url)
 }
 
 /// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as with stock servers.
 /// Nobody can write to the volume meanwhile.
-async fn relocate(call: Call, volume: Volume, moved: Volume) -> Outcome {
-    refuse(wait::volume::lost_owner(&call.view, &volume))?;
+async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outcome {
+    refuse(wait::lost_owner(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
     let (copy, snapshots) = copy::plan(volume.id, None, copy::copied(&call.view, &volume, id));
-    let moved = Volume {
+    let moved = CustomVolume {
         id,
         epoch: Epoch(1),
         origin: Origin::Copy(Box::new(CopyOf { moves: true, ..copy })),
         generation: Generation(1),
         stage: Stage::Pending,
-        job: Job::default(),
+        job: JobRecord::default(),
         ..moved
     };
     let (url, project) = (url(&moved), moved.project.clone());

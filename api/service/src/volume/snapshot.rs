@@ -1,10 +1,10 @@
 //! Snapshots of volumes. Those of root volumes belong to the instances: here they are only listed.
 
 use basalt_model::command::VolumeCommand;
-use basalt_model::volume::{Volume, VolumeSnapshot};
-use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, snapshot};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Volume};
+use basalt_model::{Command, SnapshotName, snapshot};
 use basalt_port::clock;
-use basalt_scheduler::snapshot_name;
 use basalt_types::volume as wire;
 use serde_json::Map;
 
@@ -12,42 +12,40 @@ use super::find::{self, existing};
 use super::{Kind, Place, migrate};
 use crate::call::Call;
 use crate::error::{Error, refuse};
+use crate::new_snapshot::{self, NewSnapshot};
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
 use crate::volume_resource::{operation, url};
 use crate::{etag, wait};
 
-/// Number of generated names to try if other requests take them first.
-const NAME_TRIES: usize = 20;
-
-fn snapshot_url(volume: &Volume, name: &SnapshotName) -> String {
+fn snapshot_url(volume: &CustomVolume, name: &SnapshotName) -> String {
     format!("{}/snapshots/{name}", url(volume))
 }
 
-fn operation_of(call: &Call, description: &'static str, volume: &Volume, name: &SnapshotName) -> New {
+fn operation_of(call: &Call, description: &'static str, volume: &CustomVolume, name: &SnapshotName) -> New {
     let mut new = operation(call, description, volume);
     new.resources.push(("storage_volume_snapshots", snapshot_url(volume, name)));
     new
 }
 
-fn happened(call: &Call, action: &str, volume: &Volume, name: &SnapshotName) {
+fn happened(call: &Call, action: &str, volume: &CustomVolume, name: &SnapshotName) {
     call.happened(action, snapshot_url(volume, name), Some(&volume.project));
 }
 
 /// Converts a snapshot for an answer about it alone. The time is never absent there.
-pub fn shown(volume: &Volume, snapshot: &VolumeSnapshot) -> wire::Snapshot {
+pub fn shown(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
-        description: snapshot.description.clone(),
+        description: snapshot.spec.description.clone(),
         content_type: volume.content.as_str().into(),
-        config: snapshot.config.clone(),
+        config: snapshot.spec.config.clone(),
         created_at: clock::text(snapshot.created_at),
         expires_at: Some(clock::text(snapshot.expires_at)),
     }
 }
 
 /// Converts a snapshot of an instance.
-pub fn of_root(snapshot: &snapshot::Snapshot) -> wire::Snapshot {
+pub fn of_root(snapshot: &Snapshot) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
         created_at: clock::text(snapshot.created_at),
@@ -70,69 +68,26 @@ pub async fn get(call: Call, place: Place) -> Shown<wire::Snapshot> {
 }
 
 /// Returns the ETag, which covers the fields that `PUT` may change.
-fn tag(snapshot: &VolumeSnapshot) -> String {
-    etag::of(&(&snapshot.name, &snapshot.description, snapshot.expires_at))
+fn tag(snapshot: &Snapshot<VolumeSpec>) -> String {
+    etag::of(&(&snapshot.name, &snapshot.spec.description, snapshot.expires_at))
 }
 
 pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outcome {
     let volume = find::custom(&call, &place)?;
-    refuse(wait::volume::lost_owner(&call.view, &volume))?;
-    let at = clock::now();
-    let expires_at = match &body.expires_at {
-        Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
-        None => {
-            snapshot_name::expiry_for_volume(&volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?
-        }
+    let command = |NewSnapshot { id, name, at, expires_at }| {
+        let spec = VolumeSpec { description: body.description.clone(), config: volume.config.clone() };
+        let (volume, stage) = (volume.id, snapshot::Stage::Pending);
+        let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
+        Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
     };
-    let wanted = |name| VolumeSnapshot {
-        id: SnapshotId(uuid::Uuid::now_v7()),
-        volume: volume.id,
-        name,
-        description: body.description.clone(),
-        config: volume.config.clone(),
-        created_at: at,
-        expires_at,
-        stage: snapshot::Stage::Pending,
-        size: 0,
-    };
-    let taken = if body.name.is_empty() {
-        named(&call, &volume, at, wanted).await?
-    } else {
-        let taken = wanted(SnapshotName::new(body.name.as_str()).map_err(|e| Error::invalid("name", e))?);
-        propose(&call, &taken).await?;
-        taken
-    };
+    let given = (body.name.as_str(), body.expires_at.as_deref());
+    let taken = new_snapshot::propose(&call, Volume::custom(&call.view, &volume), given, command).await?;
     let new = operation_of(&call, "Creating storage volume snapshot", &volume, &taken.name);
     call.start(new, |call, _| async move {
-        wait::volume::snapshot(&call.tasks, volume.id, taken.id).await?;
+        wait::snapshot::taken(&call.tasks, volume.id, taken.id).await?;
         happened(&call, "storage-volume-snapshot-created", &volume, &taken.name);
         Ok(Map::new())
     })
-}
-
-async fn propose(call: &Call, wanted: &VolumeSnapshot) -> Result<(), Error> {
-    let add = VolumeCommand::AddSnapshot(Box::new(wanted.clone()));
-    call.propose(Command::Volume(add)).await.map(drop)
-}
-
-/// Proposes the snapshot under the next free name of `snapshots.pattern`.
-async fn named(
-    call: &Call,
-    volume: &Volume,
-    at: Timestamp,
-    wanted: impl Fn(SnapshotName) -> VolumeSnapshot,
-) -> Result<VolumeSnapshot, Error> {
-    for _ in 0..NAME_TRIES {
-        let view = call.tasks.cluster.linearizable().await?;
-        let name = snapshot_name::name_for_volume(&view, volume, at);
-        let wanted = wanted(name.map_err(|e| Error::invalid("config.snapshots.pattern", e))?);
-        match propose(call, &wanted).await {
-            Ok(()) => return Ok(wanted),
-            Err(Error::Conflict(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Err(Error::Unavailable("all generated snapshot names were already taken: specify a name".into()))
 }
 
 pub async fn put(call: Call, place: Place, body: wire::SnapshotPut) -> Outcome {
@@ -156,7 +111,7 @@ async fn update(call: Call, place: &Place, body: wire::SnapshotPut) -> Outcome {
         volume: volume.id,
         id: found.id,
         name: found.name.clone(),
-        description: body.description.unwrap_or(found.description),
+        description: body.description.unwrap_or(found.spec.description),
         expires_at: expires_at.transpose()?.unwrap_or(found.expires_at),
     };
     call.propose(Command::Volume(update)).await?;
@@ -176,7 +131,7 @@ pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Out
         volume: volume.id,
         id: found.id,
         name: name.clone(),
-        description: found.description,
+        description: found.spec.description,
         expires_at: found.expires_at,
     };
     call.propose(Command::Volume(rename)).await?;
@@ -188,12 +143,12 @@ pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Out
 pub async fn delete(call: Call, place: Place) -> Outcome {
     let volume = find::custom(&call, &place)?;
     let found = existing(&call, &volume, &place.snapshot)?;
-    refuse(wait::volume::lost_owner(&call.view, &volume))?;
+    refuse(wait::lost_owner(&call.view, volume.id))?;
     let delete = VolumeCommand::DeleteSnapshot { volume: volume.id, id: found.id };
     call.propose(Command::Volume(delete)).await?;
     let new = operation_of(&call, "Deleting storage volume snapshot", &volume, &found.name);
     call.start(new, |call, _| async move {
-        wait::volume::snapshot_gone(&call.tasks, volume.id, found.id).await?;
+        wait::snapshot::gone(&call.tasks, volume.id, found.id).await?;
         happened(&call, "storage-volume-snapshot-deleted", &volume, &found.name);
         Ok(Map::new())
     })

@@ -3,7 +3,7 @@
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Origin, Volume};
+use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_model::{ClusterState, Command};
 use basalt_port::volumes::VolumeUpload;
 use bytes::Bytes;
@@ -50,7 +50,7 @@ pub async fn made<E>(
     .await
 }
 
-fn create_command(volume: Volume) -> Command {
+fn create_command(volume: CustomVolume) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() })
 }
 
@@ -58,7 +58,7 @@ fn create_command(volume: Volume) -> Command {
 /// Not all clients announce its length.
 async fn receive<E>(
     call: &Call,
-    volume: &Volume,
+    volume: &CustomVolume,
     announced: u64,
     mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     upload: &mut dyn VolumeUpload,

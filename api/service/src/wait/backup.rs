@@ -2,21 +2,13 @@
 
 use basalt_model::command::{BackupCommand, VolumeCommand};
 use basalt_model::snapshot::Stage;
-use basalt_model::{Command, InstanceId, SnapshotId, StateView, VolumeId};
+use basalt_model::{Command, InstanceId, SnapshotId, VolumeId};
 use basalt_port::PortError;
 
-use super::{created, undo, until, volume};
+use super::{created, lost_owner, undo, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
-
-/// Returns an error if the volume's owner is offline. The root volume of an instance has the instance's id.
-pub fn lost_owner(view: &StateView, id: VolumeId) -> Option<Error> {
-    match view.instances.get(&InstanceId(id.0)) {
-        Some(instance) => super::lost_owner(view, instance),
-        None => volume::lost_owner(view, view.volumes.get(&id)?),
-    }
-}
 
 /// Waits until a backup can be downloaded. Removes the record if the backup could not be made.
 ///

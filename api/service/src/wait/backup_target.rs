@@ -2,7 +2,7 @@
 
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
 
-use super::backup::lost_owner;
+use super::lost_owner;
 use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;

@@ -1,13 +1,12 @@
-//! Waits for root file systems that are moved, rebuilt, refreshed or restored.
+//! Waits for root file systems that are moved, rebuilt or restored.
 
-use basalt_model::instance::{CopyOf, Instance, Intent, LiveStage, Phase};
+use basalt_model::instance::{Intent, LiveStage, Phase};
 use basalt_model::{Epoch, InstanceId};
-use basalt_port::PortError;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::downtime::Cutover;
-use super::{following, lost_owner, progress, put_off, settled, until};
+use super::{following, lost_owner, progress, settled, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
@@ -46,7 +45,7 @@ pub async fn moved(
         Some(match (epoch >= landing, &instance.pending.move_failed) {
             (true, _) if live && !instance.settled() => {
                 handle.progress(PROGRESS, "Starting the instance");
-                return lost_owner(view, instance).map(Err);
+                return lost_owner(view, instance.id).map(Err);
             }
             (true, _)
                 if live
@@ -78,7 +77,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
         if instance.placement.owner().is_none_or(|(_, now)| now != epoch) {
             return Some(Ok(()));
         }
-        if let Some(lost) = lost_owner(view, instance) {
+        if let Some(lost) = lost_owner(view, instance.id) {
             return Some(Err(lost));
         }
         let Some(report) = instance.current_report() else {
@@ -96,62 +95,6 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
         }
     });
     following(tasks, (handle, PROGRESS), id.into(), rebuilt).await
-}
-
-/// Waits until the refresh of an instance from `source` has ended.
-///
-/// # Errors
-/// The instance has kept its old content, or its owner is offline.
-pub async fn refreshed(tasks: &TaskContext, id: InstanceId, source: &CopyOf, handle: &Handle) -> Result<(), Error> {
-    handle.progress(PROGRESS, "Refreshing the root file system");
-    let refreshed = until(tasks, |view| {
-        let Some(instance) = view.instances.get(&id) else {
-            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
-        };
-        if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
-            put_off(view, instance).map(Err)
-        } else {
-            Some(outcome(instance))
-        }
-    });
-    following(tasks, (handle, PROGRESS), id.into(), refreshed).await
-}
-
-/// Waits until the refresh with number `request` has ended. `delivery` brings its content from outside the cluster.
-///
-/// # Errors
-/// The instance has kept its old content, or its owner is offline.
-pub async fn received(
-    tasks: &TaskContext,
-    id: InstanceId,
-    request: u64,
-    delivery: impl Future<Output = Result<(), PortError>>,
-) -> Result<(), Error> {
-    let delivered = delivery.await;
-    // Even after a failure, nothing else can start until its owner has reported it.
-    let ended = until(tasks, |view| {
-        let Some(instance) = view.instances.get(&id) else {
-            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
-        };
-        if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.request == request) {
-            put_off(view, instance).map(Err)
-        } else {
-            Some(outcome(instance))
-        }
-    });
-    let ended = ended.await;
-    delivered?;
-    ended
-}
-
-/// Says how the last refresh has ended.
-fn outcome(instance: &Instance) -> Result<(), Error> {
-    match &instance.pending.refresh_failed {
-        Some(why) => {
-            Err(Error::Refused(format!("Failed refreshing the root file system, which stays as it was: {why}")))
-        }
-        None => Ok(()),
-    }
 }
 
 /// Waits until an instance is restored, and its guest in the `wanted` phase again, which `request` asked for.

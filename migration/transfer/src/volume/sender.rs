@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_driver::{Disk, Drivers, State};
-use basalt_model::instance::{Instance, Kind};
+use basalt_model::instance::Instance;
 use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Volume};
-use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId};
+use basalt_model::volume::{Content, Stage, Volume};
+use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::layout::attached_volumes;
 use basalt_pools::{Pools, VolumeGuard};
 use basalt_runtime::{OnExit, Supervisor, chain};
@@ -42,66 +42,10 @@ pub struct VolumeSender {
     pub supervisor: Supervisor,
 }
 
-/// Whose volume it is.
-enum Record<'a> {
-    Root(&'a Instance),
-    Custom(&'a Volume),
-}
-
-impl<'a> Record<'a> {
-    fn find(view: &'a ClusterState, id: VolumeId) -> Result<Self, StepError> {
-        let root = || view.instances.get(&InstanceId(id.0)).map(Record::Root);
-        let found = view.volumes.get(&id).filter(|volume| volume.is_ready()).map(Record::Custom).or_else(root);
-        found.ok_or_else(|| "the volume to be copied no longer exists".into())
-    }
-
-    fn owner(&self) -> Option<(NodeId, Epoch)> {
-        match self {
-            Record::Root(instance) => instance.placement.owner(),
-            Record::Custom(volume) => Some((volume.owner, volume.epoch)),
-        }
-    }
-
-    fn pool(&self, view: &ClusterState) -> Result<PoolName, StepError> {
-        match self {
-            Record::Root(instance) => {
-                let pool = view.root_pool(&instance.project, &instance.spec);
-                pool.ok_or_else(|| "the instance has no root disk".into())
-            }
-            Record::Custom(volume) => Ok(volume.pool.clone()),
-        }
-    }
-
-    fn name(&self) -> String {
-        match self {
-            Record::Root(instance) => format!("instance {}", instance.name),
-            Record::Custom(volume) => format!("storage volume {}", volume.name),
-        }
-    }
-
-    fn has_files(&self) -> bool {
-        match self {
-            Record::Root(instance) => instance.spec.kind == Kind::Container,
-            Record::Custom(volume) => volume.content == Content::Files,
-        }
-    }
-
-    /// Returns the instances that may use the volume.
-    fn users(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
-        match self {
-            Record::Root(instance) => vec![*instance],
-            Record::Custom(volume) => view.instances_with(volume).collect(),
-        }
-    }
-
-    /// Returns the virtual machines that may write to the volume, if it is a disk.
-    fn vms(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
-        match self {
-            Record::Root(instance) if instance.spec.kind == Kind::VirtualMachine => vec![*instance],
-            Record::Custom(volume) if volume.content == Content::Block => view.instances_with(volume).collect(),
-            Record::Root(_) | Record::Custom(_) => Vec::new(),
-        }
-    }
+/// Returns the source of a transfer. A root volume has no report yet just after its move, but exists.
+fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepError> {
+    let found = view.volume(id).filter(|volume| volume.instance().is_some() || volume.stage() == Stage::Ready);
+    found.ok_or_else(|| "the volume to be copied no longer exists".into())
 }
 
 /// Answers requests at level 9.
@@ -132,7 +76,7 @@ impl Library for VolumeSender {
             }
             held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
         };
-        let has_files = Record::find(&view, source).is_ok_and(|record| record.has_files());
+        let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
         let has_more_rounds = is_round(request) && has_files && readable(&store, request).is_some();
         let freeze = if has_more_rounds { Freeze::Keep(self.until_moved(&store, source)) } else { freeze };
         // Only the target of a move keeps the id.
@@ -201,7 +145,7 @@ impl VolumeSender {
         id: VolumeId,
         point: Option<SnapshotId>,
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
-        let owner = Record::find(&self.cluster.view(), id)?.owner();
+        let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
         let ask = VolumeRequest { source: id, epoch, point, snapshots: Vec::new(), target_epoch: None };
         let (_, store) = self.find(&ask).await?;
@@ -281,12 +225,12 @@ impl VolumeSender {
         // The requester has seen the source volume placed on this member; this replica may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
         let me = self.cluster.standing().me;
-        let source = Record::find(&view, ask.source)?;
+        let source = source_volume(&view, ask.source)?;
         if source.owner() != Some((me, ask.epoch)) {
-            let why = format!("{} is not placed on this member with epoch {}", source.name(), ask.epoch);
+            let why = format!("{source} is not placed on this member with epoch {}", ask.epoch);
             return Err(StepError::Refused(why));
         }
-        let pool = source.pool(&view)?;
+        let pool = source.pool_name().ok_or("the instance has no root disk")?;
         self.opened(view.pools.get(&pool)).await;
         let store = self.pools.get(&pool)?;
         Ok((pool, store))
@@ -314,8 +258,8 @@ impl VolumeSender {
             return Ok(held);
         }
         let view = self.cluster.view();
-        let source = Record::find(&view, ask.source)?;
-        let vms = source.vms(&view);
+        let source = source_volume(&view, ask.source)?;
+        let vms = if source.content() == Content::Block { source.users() } else { Vec::new() };
         if vms.is_empty() || ask.point.is_some() || at_once {
             return Ok(self.pools.lock(ask.source).read().await);
         }
@@ -333,7 +277,7 @@ impl VolumeSender {
     pub async fn unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
         let held = self.pools.lock(id).write().await;
         let view = self.cluster.view();
-        for user in Record::find(&view, id)?.users(&view) {
+        for user in source_volume(&view, id)?.users() {
             if self.runs(user.id).await? {
                 let why = format!("instance {} was started meanwhile: retry the backup", user.name);
                 return Err(StepError::Refused(why));

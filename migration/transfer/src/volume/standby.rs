@@ -260,7 +260,7 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
 pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     let instance = view.instances.get(&id).filter(|_| view.is_keeper(node, id))?;
     let Placement::On { node: owner, epoch } = instance.placement else { return None };
-    let is_replaced = instance.pending_restore().is_some() || instance.pending.refresh.is_some();
+    let is_replaced = instance.job().is_some();
     let is_there = instance.made() && !is_replaced && instance.run.intent != Intent::Deleted;
     is_there.then_some((instance, (owner, epoch)))
 }

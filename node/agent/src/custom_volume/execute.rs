@@ -4,29 +4,29 @@ use std::sync::Arc;
 
 use basalt_migration::failover::preserve;
 use basalt_migration::pause::while_paused;
-use basalt_model::volume::{Content, CopyOf, Origin, Report, Stage, Volume, Work};
-use basalt_model::{ClusterState, PoolName, SnapshotId, StateView, VolumeId, snapshot};
+use basalt_model::volume::{Content, CustomVolume, Origin, Report, Stage, Volume};
+use basalt_model::{PoolName, SnapshotId, StateView, VolumeId};
 use basalt_pools::layout::{custom_volume, volume_accounting};
 use basalt_step::StepError;
-use basalt_storage::{Point, Progress, Selection, Store};
-use basalt_transfer::volume::{Source, bring, standby};
+use basalt_storage::Store;
 
 use super::belongs;
-use super::plan::HostStep;
-use super::users::{at_rest, running};
+use super::steps::HostStep;
+use crate::volume::execute::{copy, remove_snapshot, run_job, running, snapshot_size, take_snapshot};
+use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
 /// Executes one step. Returns what the cluster has to know of it.
 pub(super) async fn perform(
     agent: &Arc<Agent>,
     view: &StateView,
-    volume: &Volume,
+    volume: &CustomVolume,
     step: HostStep,
 ) -> Result<Option<Report>, StepError> {
     let ctx = &agent.ctx;
     let store = ctx.pools.get(&volume.pool)?;
     Ok(match step {
-        HostStep::Ensure => {
+        HostStep::Volume(VolumeStep::Create) => {
             ensure(ctx, view, volume, &store).await?;
             Some(Report::Ready)
         }
@@ -41,17 +41,17 @@ pub(super) async fn perform(
             agent.volumes.sizes.settle(volume, result);
             None
         }
-        HostStep::Take(snapshot) => {
-            let size = take(agent, view, volume, (&store, snapshot)).await?;
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
+            take(agent, Volume::custom(view, volume), snapshot).await?;
+            let size = snapshot_size(ctx, view, (volume.id, snapshot)).await;
             Some(Report::Taken { snapshot, size })
         }
-        HostStep::Remove(snapshot) => {
-            let _held = standby::lock_without(&ctx.pools, volume.id, snapshot).await;
-            store.snapshots.remove(volume.id, snapshot).await?;
+        HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
+            remove_snapshot(ctx, Volume::custom(view, volume), snapshot).await?;
             Some(Report::Removed(snapshot))
         }
-        HostStep::Work(job) => {
-            work(ctx, view, volume, &store).await?;
+        HostStep::Volume(VolumeStep::RunJob(job)) => {
+            run_job(ctx, Volume::custom(view, volume), job).await?;
             Some(Report::Ended { job, failed: None })
         }
         HostStep::Destroy => {
@@ -66,41 +66,25 @@ pub(super) async fn perform(
 /// Returns the report on a step that has failed; `None` if it has to be repeated until it succeeds.
 pub(super) fn failure(step: HostStep, reason: String) -> Option<Report> {
     match step {
-        HostStep::Ensure => Some(Report::Failed { reason }),
-        HostStep::Take(snapshot) => Some(Report::NotTaken { snapshot, reason }),
-        HostStep::Work(job) => Some(Report::Ended { job, failed: Some(reason) }),
-        HostStep::Resize(_) | HostStep::Remove(_) | HostStep::Destroy => None,
+        HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::NotTaken { snapshot, reason }),
+        HostStep::Volume(VolumeStep::RunJob(job)) => Some(Report::Ended { job, failed: Some(reason) }),
+        HostStep::Resize(_) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy => None,
     }
 }
 
-async fn ensure(ctx: &Context, view: &StateView, volume: &Volume, store: &Store) -> Result<(), StepError> {
+async fn ensure(ctx: &Context, view: &StateView, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
     let _held = ctx.pools.lock(volume.id).write().await;
     let to = custom_volume(store, volume);
     match &volume.origin {
         Origin::Empty => Ok(store.volumes.ensure(&to, basalt_storage::Origin::Empty).await.map(drop)?),
-        Origin::Copy(copy) => {
-            let source = source(view, copy)?;
-            bring(&ctx.transfers(), &source, (store, &volume.pool), &to, false, &Progress::new()).await.map(drop)
-        }
+        Origin::Copy(source) => copy(ctx, Volume::custom(view, volume), source, &to).await,
         Origin::External => ctx.incoming_volumes.accept(store, &to).await,
         Origin::Recovered | Origin::Abandoned => Err("it is missing from the storage pool".into()),
     }
 }
 
-fn source(state: &ClusterState, copy: &CopyOf) -> Result<Source, StepError> {
-    let source = state.volumes.get(&copy.source).ok_or("the source of the copy no longer exists")?;
-    let point = copy.point.map_or(Point::Now, Point::Snapshot);
-    Ok(Source {
-        node: source.owner,
-        pool: source.pool.clone(),
-        volume: source.id,
-        epoch: source.epoch,
-        selection: Selection { point, snapshots: copy.snapshots.clone() },
-        runs: false,
-    })
-}
-
-async fn resize(store: &Store, volume: &Volume, size: Option<u64>) -> Result<(), StepError> {
+async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Result<(), StepError> {
     match volume.content {
         // It never changes.
         Content::Iso => Ok(()),
@@ -109,67 +93,20 @@ async fn resize(store: &Store, volume: &Volume, size: Option<u64>) -> Result<(),
     }
 }
 
-/// Takes a snapshot, and returns its size. A disk that the pool copies non-atomically contains a corrupt file system if
-/// VMs write to it meanwhile.
-async fn take(
-    agent: &Arc<Agent>,
-    view: &StateView,
-    volume: &Volume,
-    (store, snapshot): (&Store, SnapshotId),
-) -> Result<u64, StepError> {
+/// Takes a snapshot. A disk that the pool copies non-atomically contains a corrupt file system if VMs write to it meanwhile.
+async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
     // Lock first: a copy may hold the volume for a long time, and the VMs must not stay paused that long.
     let _held = agent.ctx.pools.lock(volume.id).snapshot().await;
-    let take = async { Ok::<(), StepError>(store.snapshots.take(volume.id, snapshot).await?) };
-    let at_once = view.pools.get(&volume.pool).is_some_and(|pool| pool.kind.copies_at_once());
-    match volume.content == Content::Block && !at_once {
-        true => while_paused(&agent.for_migration(), &running(&agent.ctx, view, volume).await?, take).await?,
-        false => take.await?,
+    let take = take_snapshot(&agent.ctx, volume, snapshot);
+    let at_once = volume.pool().is_some_and(|pool| pool.kind.copies_at_once());
+    match volume.content() == Content::Block && !at_once {
+        true => while_paused(&agent.for_migration(), &running(&agent.ctx, volume).await?, take).await,
+        false => take.await,
     }
-    Ok(store.snapshots.usage(volume.id, snapshot).await.unwrap_or_default())
-}
-
-/// Replaces the content of a volume, while no guest uses it.
-async fn work(ctx: &Context, view: &StateView, volume: &Volume, store: &Store) -> Result<(), StepError> {
-    // Whoever starts a guest later sees the job, and waits for its end.
-    let _held = ctx.pools.lock(volume.id).write().await;
-    at_rest(ctx, view, volume).await?;
-    // After a crash, this view may show a job that has ended. Guests may have written to the volume since.
-    if confirmed(ctx, volume).await?.job != volume.job {
-        return Err(StepError::Overtaken);
-    }
-    let Some(work) = &volume.job.work else { return Ok(()) };
-    if matches!(work, Work::Refresh(_) | Work::Receive) && has_arrived(view, volume, store).await? {
-        return Ok(());
-    }
-    let to = custom_volume(store, volume);
-    match work {
-        Work::Restore(snapshot) => {
-            store.snapshots.restore(volume.id, *snapshot).await?;
-            match volume.content {
-                // It has the size that it had then.
-                Content::Block => resize(store, volume, volume.size()).await,
-                // The limit of files stays, even if they take more now.
-                Content::Files | Content::Iso => Ok(()),
-            }
-        }
-        Work::Receive => ctx.incoming_volumes.refresh(store, &to, volume.job.number).await,
-        Work::Refresh(copy) => {
-            let source = source(view, copy)?;
-            bring(&ctx.transfers(), &source, (store, &volume.pool), &to, true, &Progress::new()).await.map(drop)
-        }
-    }
-}
-
-/// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
-async fn has_arrived(state: &ClusterState, volume: &Volume, store: &Store) -> Result<bool, StepError> {
-    let incoming = state.snapshots_of_volume(volume.id).filter(|found| found.stage == snapshot::Stage::Receiving);
-    let incoming: Vec<SnapshotId> = incoming.map(|found| found.id).collect();
-    let held = store.snapshots.list(volume.id).await?;
-    Ok(!incoming.is_empty() && incoming.iter().all(|id| held.contains(id)))
 }
 
 /// Removes a volume, once a quorum confirms that nobody wants it any more.
-async fn destroy(ctx: &Context, volume: &Volume, store: &Store) -> Result<(), StepError> {
+async fn destroy(ctx: &Context, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
     if !matches!(confirmed(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
         return Err(StepError::Overtaken);
     }
@@ -202,7 +139,7 @@ async fn state(ctx: &Context) -> Result<StateView, StepError> {
 }
 
 /// Returns the volume as a quorum knows it now.
-async fn confirmed(ctx: &Context, volume: &Volume) -> Result<Volume, StepError> {
+async fn confirmed(ctx: &Context, volume: &CustomVolume) -> Result<CustomVolume, StepError> {
     let fresh = state(ctx).await?;
     fresh.volumes.get(&volume.id).cloned().ok_or(StepError::Overtaken)
 }

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use basalt_model::command::VolumeCommand;
-use basalt_model::volume::{Report, Stage, Volume};
+use basalt_model::volume::{CustomVolume, Report, Stage, Volume};
 use basalt_model::{Cluster, Command, ProposeError, Rejected, StateView, VolumeId};
 use basalt_step::user_error::hinted;
 use basalt_step::{Pass, StepError};
-use basalt_transfer::external::awaits_content;
 use tokio::sync::Notify;
 
-use super::plan::{self, Actual, HostStep, Step};
-use super::{execute, snapshots};
-use crate::instance::plan::{FoundVolume, SnapshotRequest};
+use super::execute;
+use super::steps::{self, Actual, HostStep, Step};
+use crate::volume::execute::defer_removals;
+use crate::volume::plan::{FoundVolume, SnapshotRequest, VolumeStep, requests};
 use crate::{Agent, Context, tasks};
 
 /// Looks after one volume until shutdown, or until nothing is left of it here.
@@ -38,13 +38,14 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     if let Some(pool) = view.pools.get(&volume.pool) {
         agent.background.pool_is_open(ctx, pool).await;
     }
-    let snapshots = snapshots(&view, id);
+    let mut snapshots = requests(&view, id);
+    defer_removals(ctx, &view, id, &mut snapshots);
     let found = match find(ctx, volume).await {
         Ok(found) => found,
         Err(why) => return without_pool(ctx, (&view, volume), &snapshots, why, patient).await,
     };
     let actual = Actual { volume: found, has_size: agent.volumes.sizes.has(volume) };
-    let steps = plan::plan(volume, &snapshots, actual);
+    let steps = steps::plan(volume, &snapshots, actual);
     if steps.is_empty() {
         return Pass::Done;
     }
@@ -56,7 +57,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
                 Ok(report) => report,
                 Err(StepError::Overtaken) => return Pass::Again,
                 // A snapshot that cannot be removed now does not keep the others.
-                Err(why) if matches!(step, HostStep::Remove(_)) => {
+                Err(why) if matches!(step, HostStep::Volume(VolumeStep::RemoveSnapshot(_))) => {
                     stays = Some(why);
                     None
                 }
@@ -86,7 +87,7 @@ async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
     }
 }
 
-async fn find(ctx: &Context, volume: &Volume) -> Result<Option<FoundVolume>, StepError> {
+async fn find(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume>, StepError> {
     let found = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
     Ok(found.map(|found| FoundVolume { epoch: found.epoch, complete: found.complete }))
 }
@@ -95,7 +96,7 @@ async fn find(ctx: &Context, volume: &Volume) -> Result<Option<FoundVolume>, Ste
 /// deleted waits only for an open pool.
 async fn without_pool(
     ctx: &Context,
-    (view, volume): (&StateView, &Volume),
+    (view, volume): (&StateView, &CustomVolume),
     snapshots: &[SnapshotRequest],
     why: StepError,
     patient: bool,
@@ -103,7 +104,7 @@ async fn without_pool(
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
     if !patient || volume.stage == Stage::Deleting && is_closed() {
         let reason = hinted(view, ctx.me, &why.to_string(), &[]);
-        for report in plan::give_up(volume, snapshots, &reason) {
+        for report in steps::give_up(volume, snapshots, &reason) {
             if let Err(why) = notify(ctx, volume, report).await {
                 return Pass::Later(why);
             }
@@ -116,17 +117,15 @@ async fn without_pool(
 async fn run_steps(
     agent: &Arc<Agent>,
     view: &StateView,
-    volume: &Volume,
+    volume: &CustomVolume,
     step: HostStep,
     patient: bool,
 ) -> Result<Option<Report>, StepError> {
     let ctx = &agent.ctx;
-    let (semaphore, is_long) = match step {
-        HostStep::Ensure | HostStep::Work(_) => (&agent.making, true),
-        HostStep::Resize(_) | HostStep::Take(_) | HostStep::Remove(_) | HostStep::Destroy => (&agent.working, false),
-    };
+    let is_long = matches!(step, HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_)));
+    let semaphore = if is_long { &agent.making } else { &agent.working };
     // A sender outside takes any time, and must not keep others waiting.
-    let _permit = if awaits_content(volume) { None } else { semaphore.acquire().await.ok() };
+    let _permit = if Volume::custom(view, volume).awaits_content() { None } else { semaphore.acquire().await.ok() };
     tracing::debug!(volume = %volume.id, ?step, "working");
     ctx.metrics.steps.inc();
     let done = tokio::select! {
@@ -146,7 +145,7 @@ async fn run_steps(
 }
 
 /// Waits until the volume has got into another stage, as when its user deletes it.
-async fn overtaken(cluster: &dyn Cluster, volume: &Volume) {
+async fn overtaken(cluster: &dyn Cluster, volume: &CustomVolume) {
     let mut view = cluster.view();
     while view.volumes.get(&volume.id).is_some_and(|now| now.stage == volume.stage) {
         view = cluster.changed_since(view.version).await;
@@ -154,7 +153,7 @@ async fn overtaken(cluster: &dyn Cluster, volume: &Volume) {
 }
 
 /// Reports to the cluster. A rejection because the state has moved on is not an error: the next pass makes a new plan.
-async fn notify(ctx: &Context, volume: &Volume, report: Report) -> Result<(), StepError> {
+async fn notify(ctx: &Context, volume: &CustomVolume, report: Report) -> Result<(), StepError> {
     let command = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report };
     match ctx.cluster.propose(Command::Volume(command)).await {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),

@@ -13,7 +13,7 @@ use basalt_model::device::VolumeDisk;
 use basalt_model::instance::Instance;
 use basalt_model::keys::volume::SECURITY_SHARED;
 use basalt_model::mount::MountFlag;
-use basalt_model::volume::{Content, Volume};
+use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{InstanceId, StateView, VolumeId};
 use basalt_pools::VolumeGuard;
 use basalt_pools::layout::attached_volumes;
@@ -126,7 +126,7 @@ pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Resu
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(Vec::new()) };
     let volumes = attached_volumes(&view, ctx.me, instance).into_iter();
-    let volumes: BTreeMap<VolumeId, &Volume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
+    let volumes: BTreeMap<VolumeId, &CustomVolume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
     let mut guards = Vec::new();
     for (id, volume) in volumes {
         let busy = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));

@@ -152,9 +152,7 @@ impl NodeFiles {
     async fn snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Root, FileError> {
         let state = self.cluster.view();
         let pool = state.pool_of(id).ok_or_else(|| PortError::NotFound("Snapshot".into()))?;
-        if state.instances.get(&InstanceId(id.0)).is_some_and(|instance| instance.spec.kind != Kind::Container)
-            || state.volumes.get(&id).is_some_and(|volume| volume.content != Content::Files)
-        {
+        if state.volume(id).is_some_and(|volume| volume.content() != Content::Files) {
             let why = "files cannot be read from a VM's disk or a block volume: copy the snapshot under a new name";
             return Err(PortError::Invalid(why.into()).into());
         }

@@ -3,10 +3,11 @@
 use basalt_model::evacuation::Evacuation;
 use basalt_model::instance::{Instance, Intent};
 use basalt_model::member::Duty;
-use basalt_model::{ClusterState, Generation, InstanceId, NodeId, keys};
+use basalt_model::{ClusterState, Generation, NodeId, keys};
 use basalt_pools::layout;
 
-use super::plan::{Desired, SnapshotRequest};
+use super::plan::Desired;
+use crate::volume::plan::requests;
 
 /// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `restart_budget`
 /// indicates whether `boot.autorestart` may act now.
@@ -44,21 +45,13 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
         ephemeral: instance.spec.ephemeral && (is_copied || !instance.held()) && !state.protected(instance),
         rebuild: instance.replaces_root(),
         kept_volume: instance.pending.kept_root,
-        restore: instance.pending_restore(),
-        refresh: instance.pending.refresh.as_ref().map(|refresh| refresh.request),
+        job: instance.job(),
         // During a move, they are left to the target, which may already have them.
         snapshots: match instance.placement.moving() {
             Some(_) => Vec::new(),
-            None => snapshots(state, instance.id),
+            None => requests(state, instance.id.into()),
         },
     })
-}
-
-/// Returns the snapshots of an instance that must be taken or removed, those of its backups included.
-pub fn snapshots(state: &ClusterState, id: InstanceId) -> Vec<SnapshotRequest> {
-    let snapshots = state.snapshots_of(id).map(|snapshot| (snapshot.id, &snapshot.stage));
-    let backups = state.backups_of(id).map(|backup| (backup.id, &backup.stage));
-    snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage)).collect()
 }
 
 /// Returns one number for everything a guest is built from: it changes whenever the instance's spec, one of its profiles

@@ -10,14 +10,17 @@ mod host;
 use std::sync::Arc;
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
-use basalt_model::instance::{Instance, Intent, Phase, Report, Restore, StopMode};
+use basalt_model::instance::{Instance, Intent, Phase, Report, StopMode};
 use basalt_model::level::LEVEL_9;
+use basalt_model::volume::Job;
 use basalt_model::{Command, InstanceId, ProposeError, Rejected, SnapshotId, StateView, Timestamp};
 use basalt_step::StepError;
 use basalt_step::user_error::recorded;
 
 use super::plan::{Actual, Desired, HostStep, Leftover, Message, Step, settled};
-use super::{memory, observe, snapshot};
+use super::{memory, observe};
+use crate::volume::execute::snapshot_size;
+use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
 pub(super) use host::destroy;
@@ -127,11 +130,13 @@ async fn settle_failure(
                 // each attempt.
                 report.at = after_last(wanted);
             }
-            Command::Instance(if step == HostStep::EnsureVolume && has_former_root(ctx, wanted.id).await {
-                InstanceCommand::AbortRebuild { id: wanted.id, report }
-            } else {
-                InstanceCommand::Report { id: wanted.id, report }
-            })
+            Command::Instance(
+                if step == HostStep::Volume(VolumeStep::Create) && has_former_root(ctx, wanted.id).await {
+                    InstanceCommand::AbortRebuild { id: wanted.id, report }
+                } else {
+                    InstanceCommand::Report { id: wanted.id, report }
+                },
+            )
         }
     };
     match propose(ctx, command).await {
@@ -145,21 +150,13 @@ async fn settle_failure(
 /// Returns the request number of a failed refresh or restore. It leaves the instance unchanged, and later requests
 /// proceed: a guest that was running starts again.
 fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
-    match step {
-        HostStep::Refresh(request) => Some(request),
-        // Below feature level 9, the configuration is that of the snapshot now.
-        HostStep::RestoreSnapshot(_) if instance.pending.former_spec.is_some() => wanted.restore.map(|r| r.request),
-        HostStep::EnsureVolume
-        | HostStep::Prepare
-        | HostStep::Start
-        | HostStep::Stop(_)
-        | HostStep::Pause
-        | HostStep::Resume
-        | HostStep::TakeSnapshot(_)
-        | HostStep::RemoveSnapshot(_)
-        | HostStep::RestoreSnapshot(_)
-        | HostStep::Destroy(_) => None,
-    }
+    let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
+    // Below feature level 9, the configuration is that of the snapshot now.
+    (!restores(wanted) || instance.pending.former_spec.is_some()).then_some(number)
+}
+
+fn restores(wanted: &Desired) -> bool {
+    wanted.job.as_ref().and_then(Job::restores).is_some()
 }
 
 /// Whether an earlier release, to which this member may still go back, would delete the instance if it were reported as
@@ -216,29 +213,27 @@ fn is_known(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) ->
             && held.phase == phase
             && held.reason.as_ref() == Some(&reason)
     };
-    goes_on && wanted.restore.is_none() && wanted.report.as_ref().is_some_and(same)
+    goes_on && !restores(wanted) && wanted.report.as_ref().is_some_and(same)
 }
 
 fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequence {
     let made = wanted.report.as_ref().is_some_and(|r| r.made);
     match step {
-        HostStep::TakeSnapshot(id) => Consequence::SnapshotFailed(id),
-        HostStep::RemoveSnapshot(_) | HostStep::Destroy(Leftover::Strays) => Consequence::TryAgain,
+        HostStep::Volume(VolumeStep::TakeSnapshot(id)) => Consequence::SnapshotFailed(id),
+        HostStep::Volume(VolumeStep::RemoveSnapshot(_)) | HostStep::Destroy(Leftover::Strays) => Consequence::TryAgain,
         _ if wanted.run.intent == Intent::Deleted => Consequence::TryAgain,
-        HostStep::EnsureVolume => Consequence::Report(Phase::Failed, false),
+        HostStep::Volume(VolumeStep::Create) => Consequence::Report(Phase::Failed, false),
         // The guest did not shut down: report that it still runs.
         HostStep::Stop(_) if matches!(error, StepError::StillRuns(_)) => Consequence::Report(Phase::Running, true),
         // No user waits for this start, as with `boot.autorestart`: start the guest as soon as possible.
         HostStep::Start if error.passes() && settled(wanted) => Consequence::TryAgain,
         // It may have been done before, when only its report failed.
-        HostStep::RestoreSnapshot(_) if matches!(error, StepError::NoQuorum(_)) => Consequence::TryAgain,
+        HostStep::Volume(VolumeStep::RunJob(_)) if matches!(error, StepError::NoQuorum(_)) => Consequence::TryAgain,
         HostStep::Pause => Consequence::Report(Phase::Running, true),
         HostStep::Resume => Consequence::Report(Phase::Frozen, true),
-        HostStep::Prepare
-        | HostStep::Start
-        | HostStep::Stop(_)
-        | HostStep::RestoreSnapshot(_)
-        | HostStep::Refresh(_) => Consequence::Report(Phase::Failed, true),
+        HostStep::Prepare | HostStep::Start | HostStep::Stop(_) | HostStep::Volume(VolumeStep::RunJob(_)) => {
+            Consequence::Report(Phase::Failed, true)
+        }
         HostStep::Destroy(Leftover::Guest | Leftover::Volume) => Consequence::Report(Phase::Failed, made),
     }
 }
@@ -248,14 +243,14 @@ async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Mes
     let (id, epoch) = (wanted.id, wanted.epoch);
     let command = match message {
         Message::SnapshotTaken(snapshot) => {
-            let size = snapshot::size(ctx, view, id, *snapshot).await;
+            let size = snapshot_size(ctx, view, (id.into(), *snapshot)).await;
             Command::Snapshot(SnapshotCommand::Taken { instance: id, id: *snapshot, epoch, size })
         }
         Message::SnapshotFailed(snapshot, why) => Command::Snapshot(snapshot_failed(ctx, wanted, *snapshot, why)),
         Message::SnapshotRemoved(snapshot) => {
             Command::Snapshot(SnapshotCommand::Forget { instance: id, id: *snapshot, epoch })
         }
-        Message::Restored(Restore { request, .. }) | Message::Refreshed(request) => {
+        Message::JobEnded(request) => {
             memory::record(ctx, view, wanted, false).await;
             // Whatever comes next, the guest is down now.
             let status = Status { phase: Phase::Stopped, made: true, reason: None };

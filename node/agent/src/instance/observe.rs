@@ -8,8 +8,9 @@ use basalt_model::{Epoch, InstanceId, PoolName, VolumeId};
 use basalt_step::StepError;
 use basalt_storage::{Owner, Store};
 
-use super::plan::{Actual, FoundVolume};
+use super::plan::Actual;
 use crate::Context;
+use crate::volume::plan::FoundVolume;
 
 /// What there is on this host.
 #[derive(Debug, Default)]

@@ -17,13 +17,15 @@
 mod keep;
 
 use basalt_driver::{GuestStatus, State};
-use basalt_model::instance::{Intent, Phase, Report, Restore, Run, StopMode};
-use basalt_model::snapshot::Stage;
+use basalt_model::instance::{Intent, Phase, Report, Run, StopMode};
+use basalt_model::volume::Job;
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId};
 
 pub(super) use keep::ended_before_boot;
 
 use keep::keep;
+
+use crate::volume::plan::{self as volume, FoundVolume, Plan, SnapshotRequest, VolumeStep};
 
 /// Desired state of an instance that this node owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,38 +50,10 @@ pub struct Desired {
     pub rebuild: bool,
     /// Epoch of the volume, if a failed rebuild has left that of an earlier one.
     pub kept_volume: Option<Epoch>,
-    /// Restore that is not settled yet.
-    pub restore: Option<Restore>,
-    /// Number of the request for a refresh that is not settled yet.
-    pub refresh: Option<u64>,
+    /// Restore or refresh that is not settled yet.
+    pub job: Option<Job>,
     /// Snapshots to take or remove, oldest first.
     pub snapshots: Vec<SnapshotRequest>,
-}
-
-/// Requested operation on a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SnapshotRequest {
-    Take(SnapshotId),
-    Remove(SnapshotId),
-}
-
-impl SnapshotRequest {
-    /// Returns the operation that a snapshot's record requests from the owner.
-    pub fn of(id: SnapshotId, stage: &Stage) -> Option<Self> {
-        match stage {
-            Stage::Pending => Some(SnapshotRequest::Take(id)),
-            Stage::Deleting => Some(SnapshotRequest::Remove(id)),
-            Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => None,
-        }
-    }
-}
-
-/// Volume found in a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FoundVolume {
-    pub epoch: Epoch,
-    /// False for a volume that a crash left incomplete.
-    pub complete: bool,
 }
 
 /// Actual state of an instance on this host.
@@ -120,8 +94,8 @@ pub enum Step {
 /// Action on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostStep {
-    /// Creates the root volume from the instance's origin, in place of an obsolete one.
-    EnsureVolume,
+    /// Changes the root volume.
+    Volume(VolumeStep),
     /// Gives a running guest the current configuration.
     Prepare,
     /// Starts a guest that is down, with the current configuration.
@@ -129,12 +103,7 @@ pub enum HostStep {
     Stop(StopMode),
     Pause,
     Resume,
-    TakeSnapshot(SnapshotId),
-    RemoveSnapshot(SnapshotId),
-    /// Resets the volume to the content of a snapshot.
-    RestoreSnapshot(SnapshotId),
-    /// Gives the volume the present content of another instance, for the request with this number.
-    Refresh(u64),
+
     Destroy(Leftover),
 }
 
@@ -155,10 +124,8 @@ pub enum Message {
     SnapshotFailed(SnapshotId, String),
     /// Nothing is left of the snapshot.
     SnapshotRemoved(SnapshotId),
-    /// The restore is done and the guest is down. Sent before any other step.
-    Restored(Restore),
-    /// The same of the refresh with this number.
-    Refreshed(u64),
+    /// The job with this number is done and the guest is down. Sent before any other step.
+    JobEnded(u64),
     /// An ephemeral instance has just stopped and must be deleted.
     DeleteEphemeral,
     /// Nothing is left of the instance.
@@ -197,59 +164,58 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
     }
     match desired.run.intent {
         Intent::Deleted => delete(actual),
-        // The view is older than the state this host has already seen.
-        Intent::Stopped | Intent::Running | Intent::Frozen
-            if actual.volume.is_some_and(|found| found.complete && found.epoch > desired.epoch) =>
-        {
-            Vec::new()
-        }
-        Intent::Stopped | Intent::Running | Intent::Frozen => match volume(desired, actual) {
-            Some(steps) if steps.is_empty() => without_volume(desired),
-            Some(steps) => steps,
-            None => with_volume(desired, actual),
-        },
+        Intent::Stopped | Intent::Running | Intent::Frozen => with_volume(desired, actual),
     }
 }
 
-/// Plans for an instance whose volume is in order. Snapshots are taken before requests that came after them. They are
-/// removed when there is nothing else to do, so that a failing removal blocks nothing.
+/// Orders the steps of the root volume and those of the guest.
 fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let take = |options: &SnapshotRequest| match options {
-        SnapshotRequest::Take(id) => vec![HostStep::TakeSnapshot(*id).into(), Message::SnapshotTaken(*id).into()],
-        SnapshotRequest::Remove(_) => Vec::new(),
+    let made = desired.report.as_ref().is_some_and(|report| report.made);
+    let root = volume::Desired {
+        epoch: desired.epoch,
+        kept: desired.kept_volume,
+        is_created: made,
+        replaces: desired.rebuild,
+        job: desired.job.as_ref(),
+        snapshots: &desired.snapshots,
     };
-    let taken: Vec<Step> = desired.snapshots.iter().flat_map(take).collect();
-    if !taken.is_empty() {
-        return taken;
-    }
-    let steps = match (desired.restore, desired.refresh) {
-        (Some(restore), _) => {
-            let back = [HostStep::RestoreSnapshot(restore.snapshot).into(), Message::Restored(restore).into()];
-            while_down(desired, actual, back)
+    let has_failed = settled(desired) && desired.report.as_ref().is_some_and(|report| report.phase == Phase::Failed);
+    let expand = |steps: Vec<VolumeStep>| steps.into_iter().flat_map(|step| around(desired, actual, step)).collect();
+    match volume::plan(&root, actual.volume) {
+        Plan::Stale => Vec::new(),
+        Plan::Unusable(_) if has_failed => without_volume(desired),
+        Plan::Unusable(why) => vec![Message::Report { phase: Phase::Failed, made, reason: Some(why.into()) }.into()],
+        Plan::First(steps) => expand(steps),
+        Plan::Last(last) => {
+            let steps = if settled(desired) { keep(desired, actual) } else { execute(desired, actual) };
+            match (steps.is_empty(), actual.strays) {
+                (true, true) => vec![HostStep::Destroy(Leftover::Strays).into()],
+                (true, false) => expand(last),
+                (false, _) => steps,
+            }
         }
-        (None, Some(request)) => {
-            while_down(desired, actual, [HostStep::Refresh(request).into(), Message::Refreshed(request).into()])
-        }
-        (None, None) if settled(desired) => keep(desired, actual),
-        (None, None) => execute(desired, actual),
-    };
-    match (steps.is_empty(), actual.strays) {
-        (true, true) => vec![HostStep::Destroy(Leftover::Strays).into()],
-        (true, false) => removals(desired),
-        (false, _) => steps,
     }
 }
 
-fn removals(desired: &Desired) -> Vec<Step> {
-    let remove = |options: &SnapshotRequest| match options {
-        SnapshotRequest::Remove(id) => remove_snapshot(*id),
-        SnapshotRequest::Take(_) => Vec::new(),
-    };
-    desired.snapshots.iter().flat_map(remove).collect()
+/// Returns a step of the root volume with its report, and with what it requires of the guest.
+fn around(desired: &Desired, actual: &Actual, step: VolumeStep) -> Vec<Step> {
+    let host = Step::Host(HostStep::Volume(step));
+    match step {
+        // A failed creation is not retried until the user makes a new request.
+        VolumeStep::Create if settled(desired) => without_volume(desired),
+        VolumeStep::Create => std::iter::once(host).chain(execute(desired, actual)).collect(),
+        VolumeStep::TakeSnapshot(id) => vec![host, Message::SnapshotTaken(id).into()],
+        VolumeStep::RemoveSnapshot(id) => remove_snapshot(id),
+        // The job is settled before the guest starts again: a second run would discard the guest's work since then.
+        VolumeStep::RunJob(number) => {
+            let stop = (actual.state() != State::Stopped).then_some(Step::Host(HostStep::Stop(desired.run.stop)));
+            stop.into_iter().chain([host, Message::JobEnded(number).into()]).collect()
+        }
+    }
 }
 
 fn remove_snapshot(id: SnapshotId) -> Vec<Step> {
-    vec![HostStep::RemoveSnapshot(id).into(), Message::SnapshotRemoved(id).into()]
+    vec![HostStep::Volume(VolumeStep::RemoveSnapshot(id)).into(), Message::SnapshotRemoved(id).into()]
 }
 
 /// Plans for an instance whose volume is known to be gone or was never made: reports requested snapshots as failed.
@@ -261,17 +227,6 @@ fn without_volume(desired: &Desired) -> Vec<Step> {
         SnapshotRequest::Remove(id) => remove_snapshot(*id),
     };
     desired.snapshots.iter().flat_map(settle).collect()
-}
-
-/// Replaces the content of the volume. This is settled before the guest starts again: a second time would discard the
-/// guest's work since then.
-fn while_down(desired: &Desired, actual: &Actual, steps: [Step; 2]) -> Vec<Step> {
-    match actual.state() {
-        State::Stopped => steps.into(),
-        State::Running | State::Frozen => {
-            std::iter::once(HostStep::Stop(desired.run.stop).into()).chain(steps).collect()
-        }
-    }
 }
 
 /// Returns the leftovers of an instance that is placed elsewhere or no longer exists. Remove them only after a
@@ -289,33 +244,6 @@ pub(super) fn settled(desired: &Desired) -> bool {
 fn delete(actual: &Actual) -> Vec<Step> {
     let leftovers = plan_orphan(actual).into_iter().map(|leftover| HostStep::Destroy(leftover).into());
     leftovers.chain([Message::Forget.into()]).collect()
-}
-
-/// Returns the steps for the root volume; `None` if the volume is in order.
-fn volume(desired: &Desired, actual: &Actual) -> Option<Vec<Step>> {
-    let made = desired.report.as_ref().is_some_and(|r| r.made);
-    // After a rebuild that failed, it has an earlier epoch, unless another attempt has made the new one after all.
-    let is_own = |epoch: Epoch| epoch == desired.epoch || Some(epoch) == desired.kept_volume;
-    let failed = |why: &str| match &desired.report {
-        Some(r) if r.phase == Phase::Failed && settled(desired) => Vec::new(),
-        Some(_) | None => vec![Message::Report { phase: Phase::Failed, made, reason: Some(why.into()) }.into()],
-    };
-    match actual.volume {
-        Some(found) if found.complete && !is_own(found.epoch) && (made || !desired.rebuild) => {
-            Some(failed("its volume on this member is from an earlier placement"))
-        }
-        Some(found) if found.complete && is_own(found.epoch) => None,
-        // An interrupted restore may have left the volume incomplete: restore again.
-        Some(_) if made && desired.restore.is_some() => None,
-        Some(_) | None if made => Some(failed("its volume is missing from the storage pool")),
-        // A failed creation is not retried until the user makes a new request.
-        Some(_) | None if settled(desired) => Some(Vec::new()),
-        Some(_) | None => {
-            let mut steps = vec![HostStep::EnsureVolume.into()];
-            steps.extend(execute(desired, actual));
-            Some(steps)
-        }
-    }
 }
 
 fn report(phase: Phase) -> Step {

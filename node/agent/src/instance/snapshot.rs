@@ -1,34 +1,14 @@
-//! Snapshots of an instance's volume: the planner's snapshot steps, executed on this host.
+//! What snapshots of a root volume have to do with its guest.
 
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
-use basalt_model::{ClusterState, Command, InstanceId, SnapshotId, StateView, Timestamp};
-use basalt_pools::layout;
+use basalt_model::volume::Volume;
+use basalt_model::{ClusterState, Command, SnapshotId, StateView};
 use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
-use basalt_storage::Store;
-use basalt_transfer::volume::standby;
 
-use super::plan::{Desired, SnapshotRequest};
 use crate::Context;
-
-/// Seconds by which the clocks of two members may differ.
-const CLOCKS: u64 = 600;
-
-fn store(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<Store, StepError> {
-    let pool = layout::root(view, instance)?.pool;
-    Ok(ctx.pools.get(&pool)?)
-}
-
-/// Takes a snapshot. The caller must hold the volume's lock.
-pub(crate) async fn take(
-    ctx: &Context,
-    view: &ClusterState,
-    instance: &Instance,
-    snapshot: SnapshotId,
-) -> Result<(), StepError> {
-    Ok(store(ctx, view, instance)?.snapshots.take(instance.id.into(), snapshot).await?)
-}
+use crate::volume::execute::{store, take_snapshot};
 
 /// Takes a snapshot while the file systems of the guest are frozen, if it can do that, and records whether they were.
 pub(super) async fn quiesced(
@@ -62,34 +42,9 @@ pub(super) async fn quiesced(
 /// The snapshot could not be taken. If it was recorded, the next pass takes it of the running guest.
 pub(super) async fn of_start(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     let Some(create) = snapshot_schedule::at_start(view, instance, ctx.clock.now()) else { return Ok(()) };
-    let SnapshotCommand::Create { id, .. } = create else { return Ok(()) };
-    ctx.cluster.propose(Command::Snapshot(create)).await?;
-    take(ctx, view, instance, id).await
-}
-
-pub(crate) async fn remove(
-    ctx: &Context,
-    view: &ClusterState,
-    instance: &Instance,
-    snapshot: SnapshotId,
-) -> Result<(), StepError> {
-    let _held = standby::lock_without(&ctx.pools, instance.id.into(), snapshot).await;
-    Ok(store(ctx, view, instance)?.snapshots.remove(instance.id.into(), snapshot).await?)
-}
-
-/// Leaves expired snapshots that are being sent to a standby copy for a later pass. Nobody waits for their removal, and the
-/// copy would have to begin again.
-pub(super) fn spare(ctx: &Context, view: &ClusterState, wanted: &mut Desired) {
-    // The leader has found them expired, by its own clock.
-    let (id, now) = (wanted.id, ctx.clock.now().plus_secs(CLOCKS));
-    let has_expired = |snapshot: SnapshotId| {
-        let found = view.snapshots.get(&(id, snapshot));
-        found.is_some_and(|found| found.expires_at != Timestamp::NEVER && found.expires_at <= now)
-    };
-    wanted.snapshots.retain(|options| match options {
-        SnapshotRequest::Remove(snapshot) => !has_expired(*snapshot) || !standby::is_sent(&ctx.pools, *snapshot),
-        SnapshotRequest::Take(_) => true,
-    });
+    let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create else { return Ok(()) };
+    ctx.cluster.propose(create).await?;
+    take_snapshot(ctx, Volume::root(view, instance), id).await
 }
 
 /// Checks that the pool has a snapshot.
@@ -99,35 +54,6 @@ pub(super) async fn check(
     instance: &Instance,
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
-    let taken = store(ctx, view, instance)?.snapshots.list(instance.id.into()).await?;
+    let taken = store(ctx, Volume::root(view, instance))?.snapshots.list(instance.id.into()).await?;
     if taken.contains(&snapshot) { Ok(()) } else { Err("the snapshot is missing from the storage pool".into()) }
-}
-
-/// Checks with a quorum that the content of the volume is still to be replaced. After a crash, this view may show a request
-/// that was fulfilled, and the guest may have written to the volume since. The caller must hold the volume's lock.
-pub(super) async fn confirm(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
-    let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let refresh = |instance: &Instance| instance.pending.refresh.as_ref().map(|refresh| refresh.request);
-    let work = |instance: &Instance| (instance.placement.owner(), instance.pending_restore(), refresh(instance));
-    if fresh.instances.get(&instance.id).map(work) == Some(work(instance)) { Ok(()) } else { Err(StepError::Overtaken) }
-}
-
-pub(super) async fn restore(
-    ctx: &Context,
-    view: &ClusterState,
-    instance: &Instance,
-    snapshot: SnapshotId,
-) -> Result<(), StepError> {
-    let store = store(ctx, view, instance)?;
-    let _held = ctx.pools.lock(instance.id).write().await;
-    confirm(ctx, instance).await?;
-    store.snapshots.restore(instance.id.into(), snapshot).await?;
-    Ok(())
-}
-
-/// Returns the size of the snapshot in bytes, or 0 if it is unknown. Nobody sees that of a backup.
-pub(crate) async fn size(ctx: &Context, view: &ClusterState, id: InstanceId, snapshot: SnapshotId) -> u64 {
-    let instance = view.instances.get(&id).filter(|_| !view.backups.contains_key(&(id.into(), snapshot)));
-    let Some(Ok(store)) = instance.map(|instance| store(ctx, view, instance)) else { return 0 };
-    store.snapshots.usage(id.into(), snapshot).await.unwrap_or_default()
 }

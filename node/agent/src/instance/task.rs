@@ -9,14 +9,16 @@ use basalt_migration::{source, target};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent};
 use basalt_model::pool::Pool;
+use basalt_model::volume::{Job, Volume};
 use basalt_model::{ClusterState, Command, Epoch, Generation, InstanceId, NodeId, ProposeError, StateView, VolumeId};
 use basalt_step::{Pass, StepError};
-use basalt_transfer::external::comes_from_outside;
 use tokio::sync::{Notify, Semaphore};
 
 use super::plan::{self, Actual, Desired, HostStep, Leftover, Step, settled};
 use super::revive::revive;
-use super::{desired, execute, observe, snapshot, spec};
+use super::{desired, execute, observe, spec};
+use crate::volume::execute::defer_removals;
+use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context, tasks};
 
 /// Looks after one instance until shutdown, or until nothing is left of it here.
@@ -60,7 +62,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     let Some(mut wanted) = wanted.map(|wanted| agent.pending_starts.unless_over(wanted)) else {
         return orphan(agent, id).await;
     };
-    snapshot::spare(ctx, &view, &mut wanted);
+    defer_removals(ctx, &view, id.into(), &mut wanted.snapshots);
     if let Some(instance) = instance
         && let Some(ended) = under_lease(agent, &view, instance, &wanted).await
     {
@@ -112,7 +114,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if let Err(stopped) = execute::all(agent, (&wanted, &actual), ask, patient).await {
         return ended(stopped);
     }
-    let _permit = match semaphore(agent, instance, &steps) {
+    let _permit = match semaphore(agent, view.volume(id), &steps) {
         Some(semaphore) => semaphore.acquire().await.ok(),
         None => None,
     };
@@ -127,11 +129,14 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
 }
 
 /// Returns what limits how many instances take such steps at once.
-fn semaphore<'a>(agent: &'a Agent, instance: Option<&Instance>, steps: &[Step]) -> Option<&'a Semaphore> {
-    let fills = |step: &Step| matches!(step, Step::Host(HostStep::EnsureVolume | HostStep::Refresh(_)));
-    match steps.iter().any(fills) {
+fn semaphore<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> Option<&'a Semaphore> {
+    let is_long =
+        |step: &Step| matches!(step, Step::Host(HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_))));
+    // A guest waits for its restore, which must not queue behind copies.
+    let restores = root.and_then(Volume::job).as_ref().and_then(Job::restores).is_some();
+    match steps.iter().any(is_long) && !restores {
         // A sender outside takes any time, and must not keep others waiting.
-        true if instance.is_some_and(comes_from_outside) => None,
+        true if root.is_some_and(Volume::awaits_content) => None,
         true => Some(&agent.making),
         false => Some(&agent.working),
     }

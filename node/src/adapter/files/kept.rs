@@ -59,7 +59,7 @@ impl OpenFile for Kept {
 #[cfg(test)]
 mod tests {
     use basalt_model::command::{PoolCommand, VolumeCommand};
-    use basalt_model::volume::{CopyOf, Origin, Report, Volume};
+    use basalt_model::volume::{CopyOf, CustomVolume, Origin, Report};
     use basalt_model::{Command, InstanceId, testing};
     use basalt_raft::testing::LocalCluster;
 
@@ -69,11 +69,11 @@ mod tests {
     fn nobody_writes_to_a_volume_that_moves_away() {
         let cluster = LocalCluster::begun(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
-        let make = |volume: &Volume| {
+        let make = |volume: &CustomVolume| {
             let create = VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots: Vec::new() };
             cluster.apply(&Command::Volume(create)).unwrap();
         };
-        let ready = |volume: &Volume| {
+        let ready = |volume: &CustomVolume| {
             let report = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report: Report::Ready };
             cluster.apply(&Command::Volume(report)).unwrap();
         };
@@ -83,7 +83,7 @@ mod tests {
         let written = || keeps(&*cluster, Tree::Volume(old.id));
         assert!(written().is_ok());
         let copy = CopyOf { source: old.id, point: None, snapshots: Vec::new(), moves: true };
-        let new = Volume { origin: Origin::Copy(Box::new(copy)), ..testing::volume("default", "new") };
+        let new = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..testing::volume("default", "new") };
         make(&new);
         assert!(written().unwrap_err().to_string().contains("is being moved"));
         ready(&new);

@@ -59,7 +59,7 @@ fn old() -> ClusterState {
         reason: None,
         at: Timestamp(5),
     };
-    let data = volume::Volume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
+    let data = volume::CustomVolume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
     let (name, at) = (SnapshotName::new("s0").unwrap(), Timestamp(9));
     for command in [
         Command::Network(NetworkCommand::Add(lan)),

@@ -3,9 +3,9 @@
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
 use basalt_model::instance::{Instance, Intent, Origin, Placement, Run, Spec};
-use basalt_model::snapshot::Snapshot;
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::target::Target;
-use basalt_model::volume::{self, Volume, VolumeSnapshot};
+use basalt_model::volume::{self, CustomVolume};
 use basalt_model::{Command, ProjectName, keys};
 use serde::Serialize;
 
@@ -15,9 +15,9 @@ use super::{Chosen, Planner, Step, what};
 const MAX_JSON: usize = 600 << 10;
 
 impl Planner {
-    pub(super) fn volume(&mut self, chosen: Chosen<'_>, volume: &Volume, snapshots: &[VolumeSnapshot]) {
+    pub(super) fn volume(&mut self, chosen: Chosen<'_>, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) {
         let what = what(&chosen.record.of);
-        let fresh = Volume {
+        let fresh = CustomVolume {
             pool: chosen.find.pool.clone(),
             owner: chosen.node,
             epoch: chosen.find.epoch,
@@ -55,7 +55,7 @@ impl Planner {
             placement: Placement::On { node: chosen.node, epoch: find.epoch },
             ..instance.clone()
         };
-        let there = snapshots.iter().filter(|s| s.instance == instance.id && find.snapshots.contains(&s.id));
+        let there = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
         let (late, incoming) = fitting(there.cloned().collect());
         let import = InstanceCommand::Import { instance: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Instance(import)) {

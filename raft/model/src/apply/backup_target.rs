@@ -61,7 +61,7 @@ impl Change for BackupTargetCommand {
             }
         }
         for ((volume, backup_target), series) in state.series.iter() {
-            let has_volume = state.instances.contains_key(&InstanceId(volume.0)) || state.volumes.contains_key(volume);
+            let has_volume = state.volume(*volume).is_some();
             if !has_volume || !state.backup_targets.contains_key(backup_target) {
                 broken.push(format!("backups of {volume} go to {backup_target}, and one of both does not exist"));
             }

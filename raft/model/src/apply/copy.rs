@@ -1,6 +1,6 @@
 //! Copies of instances. The source must not be removed until the copy is complete or has failed.
 
-use super::{Outcome, invalid, lookup, not_found};
+use super::{invalid, lookup, not_found, snapshot_stage};
 use crate::instance::{CopyOf, Instance, Origin};
 use crate::snapshot::{Snapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
@@ -30,7 +30,7 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
         if incoming.iter().any(|s| s.id == *new || s.name == found.name) {
             return Err(invalid("source.snapshots", format!("{new} comes twice")));
         }
-        incoming.push(Snapshot { id: *new, instance: instance.id, stage: Stage::Receiving, ..found.clone() });
+        incoming.push(Snapshot { id: *new, volume: instance.id.into(), stage: Stage::Receiving, ..found.clone() });
     }
     Ok(incoming)
 }
@@ -49,31 +49,9 @@ pub(super) fn begin(state: &mut ClusterState, fresh: &Instance, incoming: Vec<Sn
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, made: bool) {
     // A copy that failed, and released its source then, may still be completed by a retry.
     state.copies.remove(&id);
-    if !made {
-        return;
-    }
-    let incoming: Vec<_> = state.snapshots_of(id).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
-    for snapshot in incoming {
-        if let Some(snapshot) = state.snapshots.get_mut(&(id, snapshot)) {
-            snapshot.stage = Stage::Ready;
-        }
-    }
-}
-
-/// Refuses changes that would remove data that a copy still needs: of the whole instance, or of one snapshot.
-pub(super) fn not_a_source(state: &ClusterState, id: InstanceId, snapshot: Option<SnapshotId>) -> Outcome {
-    let uses = |copy: &CopyOf| match snapshot {
-        None => true,
-        Some(one) => copy.point == Some(one) || copy.snapshots.iter().any(|(old, _)| *old == one),
-    };
-    let copies =
-        state.copies.iter().filter(|(_, source)| **source == id).filter_map(|(new, _)| state.instances.get(new));
-    let mut users = copies.filter(|i| i.copied().is_some_and(uses));
-    match users.next() {
-        Some(user) => Err(Rejected::Busy(format!(
-            "it is being copied to instance {}: wait until that is done, or delete the copy",
-            user.name
-        ))),
-        None => Ok(()),
+    if made {
+        snapshot_stage::advance(state, id.into(), |_, stage| {
+            Some(if stage == Stage::Receiving { Stage::Ready } else { stage })
+        });
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn arriving(
     let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
     let mut incoming = Vec::new();
     for snapshot in snapshots {
-        if snapshot.instance != instance.id || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
+        if snapshot.instance() != instance.id || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another instance", snapshot.name)));
         }
         if state.snapshot_tombstones.contains_key(&snapshot.id) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::evacuation_mark::remark;
-use super::lookup::{add_tombstone, alive, find, open_member, owned};
+use super::lookup::{alive, find, open_member, owned};
 use super::relocate::{arrive, under_way, volumes_are_there};
 use super::volume::attached_move;
 use super::{Outcome, group_move, invalid, not_found};
@@ -200,11 +200,7 @@ fn revert(
     // No copy is made meanwhile, so this one has the content from before.
     super::restore::end(state, id, Some(LOST))?;
     super::refresh::end(state, id, Some(LOST))?;
-    let lost = state.snapshots_of(id).filter(|snapshot| snapshot.is_ready() && !snapshots.contains(&snapshot.id));
-    for snapshot in lost.map(|snapshot| snapshot.id).collect::<Vec<_>>() {
-        state.snapshots.remove(&(id, snapshot));
-        add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, snapshot);
-    }
+    super::snapshot_stage::forget_lost(state, id.into(), snapshots);
     Ok(())
 }
 

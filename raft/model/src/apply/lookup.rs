@@ -3,7 +3,7 @@
 use super::{Outcome, not_found};
 use crate::instance::{Instance, InstanceMut, Intent, Placement};
 use crate::member::Duty;
-use crate::volume::{Stage, Volume};
+use crate::volume::{CustomVolume, Stage};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 
 /// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
@@ -55,7 +55,7 @@ pub(super) fn open_member(state: &ClusterState, node: NodeId) -> Outcome {
 }
 
 /// Returns the volume, unless it is not there, or its content is about to change or to move away.
-pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<Volume, Rejected> {
+pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<CustomVolume, Rejected> {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?;
     let busy = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
     match &volume.stage {

@@ -184,7 +184,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
 
 fn rename_in_snapshots(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, to: &ProfileName) {
     let of_project = |snapshot: &&Snapshot| {
-        let instance = state.instances.get(&snapshot.instance);
+        let instance = state.instances.get(&snapshot.instance());
         instance.is_some_and(|instance| state.profile_project(&instance.project) == *project)
     };
     let named = state.snapshots.values().filter(|snapshot| snapshot.spec.profiles.contains(name)).filter(of_project);
@@ -193,7 +193,7 @@ fn rename_in_snapshots(state: &mut ClusterState, project: &ProjectName, name: &P
         for used in snapshot.spec.profiles.iter_mut().filter(|used| *used == name) {
             *used = to.clone();
         }
-        state.snapshots.insert((snapshot.instance, snapshot.id), snapshot);
+        state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
             instance.spec.profiles = vec![web.clone()];
             let snapshot = Snapshot {
                 id: SnapshotId(Uuid::nil()),
-                instance: instance.id,
+                volume: instance.id.into(),
                 name: SnapshotName::new("s").unwrap(),
                 created_at: Timestamp(1),
                 expires_at: Timestamp::NEVER,

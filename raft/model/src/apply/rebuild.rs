@@ -11,14 +11,14 @@
 //! a rebuild fails.
 
 use super::create::incoming;
-use super::lookup::{add_tombstone, alive, find, owned};
+use super::lookup::{alive, find, owned};
 use super::spec::{check_spec, keep_volatile};
-use super::{Outcome, evacuation_mark, expect_generation, invalid};
+use super::{Outcome, evacuation_mark, expect_generation, invalid, snapshot_stage};
 use crate::evacuation::Evacuation;
 use crate::instance::{FormerRoot, Instance, Intent, Origin, Phase, Placement, Report, Spec};
 use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
-use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, SnapshotId, Timestamp, keys};
+use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, Timestamp, keys};
 
 /// Key that records the base image. It is dropped along with that image.
 const BASE: &str = keys::instance::VOLATILE_BASE_IMAGE.name();
@@ -44,21 +44,13 @@ pub(super) fn begin(
     let incoming = incoming(state, &planned)?;
     super::address::settle(state, &planned)?;
     let former_root = former_root(state, &found, epoch);
-    for (snapshot, stage) in stages(state, id) {
-        match stage {
-            Stage::Ready if former_root.is_some() => set_stage(state, (id, snapshot), Stage::Former),
-            // Its owner removes it from whichever root file system the instance then has.
-            Stage::Deleting | Stage::Former if former_root.is_some() => {}
-            Stage::Ready
-            | Stage::Deleting
-            | Stage::Former
-            | Stage::Pending
-            | Stage::Failed { .. }
-            | Stage::Receiving => {
-                bury(state, (id, snapshot));
-            }
-        }
-    }
+    snapshot_stage::advance(state, id.into(), |_, stage| match stage {
+        _ if former_root.is_none() => None,
+        Stage::Ready => Some(Stage::Former),
+        // Its owner removes it from whichever root file system the instance then has.
+        Stage::Deleting | Stage::Former => Some(stage),
+        Stage::Pending | Stage::Failed { .. } | Stage::Receiving => None,
+    });
     super::backup::end(state, id.into());
     // Left by a copy that failed.
     state.copies.remove(&id);
@@ -112,36 +104,13 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     instance.report = Some(Report { generation, phase: Phase::Stopped, made: true, request, at, ..report.clone() });
     drop(instance);
     super::copy::end(state, id, false);
-    for (snapshot, stage) in stages(state, id) {
-        match stage {
-            Stage::Former => set_stage(state, (id, snapshot), Stage::Ready),
-            Stage::Receiving => bury(state, (id, snapshot)),
-            Stage::Ready | Stage::Deleting | Stage::Pending | Stage::Failed { .. } => {}
-        }
-    }
+    snapshot_stage::end_job(state, id.into(), false);
     Ok(())
 }
 
 /// Removes the snapshots of a root file system that was replaced.
 pub(super) fn part_with_former(state: &mut ClusterState, id: InstanceId) {
-    for (snapshot, _) in stages(state, id).into_iter().filter(|(_, stage)| *stage == Stage::Former) {
-        bury(state, (id, snapshot));
-    }
-}
-
-pub(super) fn stages(state: &ClusterState, id: InstanceId) -> Vec<(SnapshotId, Stage)> {
-    state.snapshots_of(id).map(|snapshot| (snapshot.id, snapshot.stage.clone())).collect()
-}
-
-pub(super) fn set_stage(state: &mut ClusterState, key: (InstanceId, SnapshotId), stage: Stage) {
-    if let Some(snapshot) = state.snapshots.get_mut(&key) {
-        snapshot.stage = stage;
-    }
-}
-
-pub(super) fn bury(state: &mut ClusterState, key: (InstanceId, SnapshotId)) {
-    state.snapshots.remove(&key);
-    add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
+    snapshot_stage::advance(state, id.into(), |_, stage| (stage != Stage::Former).then_some(stage));
 }
 
 /// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
@@ -160,7 +129,7 @@ pub(super) fn at_rest(state: &ClusterState, found: &Instance) -> Outcome {
     if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy::not_a_source(state, found.id, None)
+    super::copy_source::not_a_source(state, found.id, None)
 }
 
 /// Returns the instance as it will be after the rebuild. Its kind and pool stay the same.

@@ -7,8 +7,8 @@
 //! The owner reports completion as for every request. Its reports on earlier requests complete nothing.
 
 use super::lookup::{alive, find};
-use super::rebuild::{at_rest, bury, set_stage, stages};
-use super::{Outcome, exists, expect_generation, invalid};
+use super::rebuild::at_rest;
+use super::{Outcome, exists, expect_generation, invalid, snapshot_stage};
 use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::{Snapshot, Stage};
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
@@ -77,11 +77,9 @@ fn start(
     for snapshot in incoming {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
-    for (snapshot, stage) in stages(state, id) {
-        if stage == Stage::Ready && obsolete.contains(&snapshot) {
-            set_stage(state, (id, snapshot), Stage::Former);
-        }
-    }
+    snapshot_stage::advance(state, id.into(), |snapshot, stage| {
+        Some(if stage == Stage::Ready && obsolete.contains(&snapshot) { Stage::Former } else { stage })
+    });
     let mut instance = find(state, id)?;
     let request = instance.run.request + 1;
     (instance.run.intent, instance.run.request) = (Intent::Stopped, request);
@@ -122,15 +120,7 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
         }
     }
     drop(instance);
-    super::copy::end(state, id, why.is_none());
-    for (snapshot, stage) in stages(state, id) {
-        match (stage, why) {
-            // Its owner removes it from the volume, which is still the same.
-            (Stage::Former, None) => set_stage(state, (id, snapshot), Stage::Deleting),
-            (Stage::Former, Some(_)) => set_stage(state, (id, snapshot), Stage::Ready),
-            (Stage::Receiving, Some(_)) => bury(state, (id, snapshot)),
-            (Stage::Ready | Stage::Deleting | Stage::Pending | Stage::Failed { .. } | Stage::Receiving, _) => {}
-        }
-    }
+    state.copies.remove(&id);
+    snapshot_stage::end_job(state, id.into(), why.is_none());
     Ok(())
 }

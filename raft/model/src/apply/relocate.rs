@@ -17,7 +17,7 @@ use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placemen
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::Stage;
 use crate::target::Target;
-use crate::volume::Volume;
+use crate::volume::CustomVolume;
 use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp, VolumeId};
 
 /// Starts a move that the user requested. If there is no volume to transfer (same member, same pool), the move
@@ -126,7 +126,7 @@ fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
     if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy::not_a_source(state, found.id, None)
+    super::copy_source::not_a_source(state, found.id, None)
 }
 
 /// Checks that the instance can become what the plan says.
@@ -146,7 +146,7 @@ fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
 pub(super) fn volumes_are_there(
     state: &ClusterState,
     found: &Instance,
-    (plan, carried): (&MovePlan, &[&Volume]),
+    (plan, carried): (&MovePlan, &[&CustomVolume]),
     node: NodeId,
 ) -> Outcome {
     attached_move::check(state, found, carried, Some(node))?;

@@ -39,7 +39,7 @@ pub(super) fn begin(
     if !found.made() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
-    super::copy::not_a_source(state, id, None)?;
+    super::copy_source::not_a_source(state, id, None)?;
     replace_spec(state, &found, spec)?;
     // Members of earlier releases keep none.
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(found.spec));

@@ -15,7 +15,7 @@ pub(super) fn set_run(
     at: Timestamp,
 ) -> Outcome {
     if intent == Intent::Deleted {
-        super::copy::not_a_source(state, id, None)?;
+        super::copy_source::not_a_source(state, id, None)?;
     }
     if let Some(found) = state.instances.get(&id).filter(|_| intent == Intent::Running) {
         super::volume::usable(state, found, true)?;

@@ -1,17 +1,15 @@
 //! Snapshots of instances.
 
-use std::collections::BTreeSet;
-
-use super::lookup::{add_tombstone, alive, owned};
-use super::{Outcome, backup, exists, not_found};
+use super::lookup::{alive, owned};
+use super::snapshot_stage::{self, free_name};
+use super::{Outcome, exists, not_found};
 use crate::change::{Change, Held, Scope};
 use crate::command::{SnapshotCommand, VolumeCommand};
-use crate::instance::{Phase, Restore};
+use crate::instance::Phase;
 use crate::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_QUIESCED};
 use crate::level::{LEVEL_9, LEVEL_10};
-use crate::snapshot::{Snapshot, Stage};
-use crate::volume::VolumeSnapshot;
-use crate::{ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, SnapshotName};
+use crate::snapshot::{Snapshot, Stage, VolumeSpec};
+use crate::{ClusterState, Epoch, InstanceId, ProjectName, Rejected, SnapshotId, SnapshotName, VolumeId};
 
 impl Change for SnapshotCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -25,50 +23,16 @@ impl Change for SnapshotCommand {
                 find(state, *instance, *id)?.expires_at = *expires_at;
                 Ok(())
             }
-            SnapshotCommand::Delete { instance, id } => delete(state, *instance, *id),
+            SnapshotCommand::Delete { instance, id } => snapshot_stage::delete(state, ((*instance).into(), *id)),
             SnapshotCommand::Taken { instance, id, epoch, size } => {
                 owned(state, *instance, *epoch)?;
-                if backup::settle(state, ((*instance).into(), *id), &Stage::Ready) {
-                    return Ok(());
-                }
-                let snapshot = find(state, *instance, *id)?;
-                // If the snapshot was marked for deletion in the meantime, it stays marked: its owner removes it next.
-                if snapshot.stage == Stage::Pending {
-                    snapshot.stage = Stage::Ready;
-                    snapshot.size = *size;
-                }
-                Ok(())
+                settle(state, (*instance, *id), Stage::Ready, *size)
             }
             SnapshotCommand::Failed { instance, id, epoch, reason } => {
                 owned(state, *instance, *epoch)?;
-                let failed = Stage::Failed { reason: reason.clone() };
-                if backup::settle(state, ((*instance).into(), *id), &failed) {
-                    return Ok(());
-                }
-                let snapshot = find(state, *instance, *id)?;
-                if snapshot.stage == Stage::Pending {
-                    snapshot.stage = failed;
-                }
-                Ok(())
+                settle(state, (*instance, *id), Stage::Failed { reason: reason.clone() }, 0)
             }
-            SnapshotCommand::Forget { instance, id, epoch } => {
-                if state.backups.contains_key(&((*instance).into(), *id)) {
-                    owned(state, *instance, *epoch)?;
-                    backup::forget(state, ((*instance).into(), *id));
-                    return Ok(());
-                }
-                if !state.snapshots.contains_key(&(*instance, *id)) {
-                    return Ok(());
-                }
-                owned(state, *instance, *epoch)?;
-                let snapshot = find(state, *instance, *id)?;
-                if snapshot.stage != Stage::Deleting {
-                    return Err(Rejected::Busy(format!("snapshot {} is not being deleted", snapshot.name)));
-                }
-                state.snapshots.remove(&(*instance, *id));
-                add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, *id);
-                Ok(())
-            }
+            SnapshotCommand::Forget { instance, id, epoch } => forget(state, *instance, *id, *epoch),
             SnapshotCommand::Quiesced { instance, id, epoch } => {
                 owned(state, *instance, *epoch)?;
                 let snapshot = find(state, *instance, *id)?;
@@ -107,37 +71,10 @@ impl Change for SnapshotCommand {
     }
 
     fn broken(state: &ClusterState, broken: &mut Vec<String>) {
-        let mut names = BTreeSet::new();
-        for (key, snapshot) in state.snapshots.iter() {
-            let name = &snapshot.name;
-            if *key != (snapshot.instance, snapshot.id) {
-                broken.push(format!("snapshot {name} is not found by its id"));
-            }
-            if !state.instances.contains_key(&snapshot.instance) {
-                broken.push(format!("snapshot {name} is of an instance that does not exist"));
-            }
-            if state.snapshot_tombstones.contains_key(&snapshot.id) {
-                broken.push(format!("snapshot {name} is said to be gone"));
-            }
-            if snapshot.holds_name() && !names.insert((snapshot.instance, name.clone())) {
-                broken.push(format!("two snapshots of one instance are called {name}"));
-            }
-        }
+        snapshot_stage::broken(state, broken);
         for (copy, _) in state.copies.iter() {
             if !state.instances.contains_key(copy) {
                 broken.push(format!("copy {copy} is being made, and is not there"));
-            }
-        }
-        let incoming = |s: &&Snapshot| matches!(s.stage, Stage::Receiving | Stage::Former);
-        let stuck =
-            |s: &&Snapshot| state.instances.get(&s.instance).is_some_and(|i| i.made() && i.pending.refresh.is_none());
-        if let Some(snapshot) = state.snapshots.values().filter(incoming).find(stuck) {
-            broken.push(format!("snapshot {} still comes or goes with an instance that is made", snapshot.name));
-        }
-        for instance in state.instances.values() {
-            let lost = |r: &Restore| !state.snapshots.get(&(instance.id, r.snapshot)).is_some_and(Snapshot::is_ready);
-            if instance.pending_restore().as_ref().is_some_and(lost) {
-                broken.push(format!("instance {} is to go back to a snapshot that is not there", instance.name));
             }
         }
     }
@@ -145,14 +82,6 @@ impl Change for SnapshotCommand {
 
 fn find(state: &mut ClusterState, instance: InstanceId, id: SnapshotId) -> Result<&mut Snapshot, Rejected> {
     state.snapshots.get_mut(&(instance, id)).ok_or_else(|| not_found("snapshot", id))
-}
-
-fn free_name(state: &ClusterState, instance: InstanceId, name: &SnapshotName) -> Outcome {
-    if state.snapshots_of(instance).any(|s| s.holds_name() && s.name == *name) {
-        Err(exists("snapshot", name))
-    } else {
-        Ok(())
-    }
 }
 
 fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
@@ -176,7 +105,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     if let Some(work) = found.content_work() {
         return Err(Rejected::Busy(format!("instance {} {work}", found.name)));
     }
-    free_name(state, *instance, name)?;
+    free_name(state, (*instance).into(), name)?;
     let has_memory = matches!(command, SnapshotCommand::CreateWithMemory { .. });
     if has_memory && found.phase() != Some(Phase::Running) {
         return Err(Rejected::Busy(format!(
@@ -186,12 +115,14 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     }
     if matches!(command, SnapshotCommand::CreateWithVolumes { .. }) {
         super::snapshot_group::begin(state, (*instance, *id), |state, part| {
-            let snapshot = VolumeSnapshot {
+            let snapshot = Snapshot {
                 id: part.snapshot,
                 volume: part.volume,
                 name: name.clone(),
-                description: format!("Taken with instance {}", found.name),
-                config: Default::default(),
+                spec: VolumeSpec {
+                    description: format!("Taken with instance {}", found.name),
+                    config: Default::default(),
+                },
                 created_at: *at,
                 expires_at: *expires_at,
                 stage: Stage::Pending,
@@ -213,7 +144,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     }
     let snapshot = Snapshot {
         id: *id,
-        instance: *instance,
+        volume: VolumeId::from(*instance),
         name: name.clone(),
         created_at: *at,
         expires_at: *expires_at,
@@ -234,21 +165,29 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
         // If that fails, the snapshots that it was to replace need their names again.
         return Err(Rejected::Busy("the instance is being refreshed".into()));
     }
-    free_name(state, instance, name)?;
+    free_name(state, instance.into(), name)?;
     find(state, instance, id)?.name = name.clone();
     Ok(())
 }
 
-fn delete(state: &mut ClusterState, instance: InstanceId, id: SnapshotId) -> Outcome {
-    let restoring = state.instances.get(&instance).and_then(|i| i.pending_restore());
-    super::copy::not_a_source(state, instance, Some(id))?;
-    let snapshot = find(state, instance, id)?;
-    if restoring.is_some_and(|restore| restore.snapshot == id) {
-        return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
+fn settle(state: &mut ClusterState, (instance, id): (InstanceId, SnapshotId), stage: Stage, size: u64) -> Outcome {
+    let key = (instance.into(), id);
+    if !state.backups.contains_key(&key) {
+        find(state, instance, id)?;
     }
-    if snapshot.stage == Stage::Receiving {
-        return Err(Rejected::Busy(format!("snapshot {} is still being copied", snapshot.name)));
+    snapshot_stage::settle(state, key, stage, size);
+    Ok(())
+}
+
+fn forget(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, epoch: Epoch) -> Outcome {
+    let key = (instance.into(), id);
+    if !state.backups.contains_key(&key) && state.snapshot(key).is_none() {
+        return Ok(());
     }
-    snapshot.stage = Stage::Deleting;
+    owned(state, instance, epoch)?;
+    if let Some(snapshot) = state.snapshot(key).filter(|snapshot| snapshot.stage != Stage::Deleting) {
+        return Err(Rejected::Busy(format!("snapshot {} is not being deleted", snapshot.name)));
+    }
+    snapshot_stage::forget(state, key);
     Ok(())
 }

@@ -31,7 +31,7 @@ pub(super) fn begin(
 pub(super) fn follow(state: &mut ClusterState) {
     let groups = state.snapshot_groups.clone();
     for (key, volumes) in groups.iter() {
-        let snapshot = state.snapshots.get(&(InstanceId(key.0.0), key.1)).map(|snapshot| snapshot.stage.clone());
+        let snapshot = state.snapshot(*key).map(|snapshot| snapshot.stage.clone());
         let is_taken = snapshot == Some(Stage::Ready);
         let root = snapshot.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
         for key in volumes.iter().map(GroupVolume::key) {

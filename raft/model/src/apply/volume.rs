@@ -2,20 +2,21 @@
 
 pub(super) mod attached_move;
 mod copy;
-mod copy_source;
+
 mod job;
 mod report;
 mod snapshot;
 mod user;
 
 use super::lookup::{add_tombstone, available};
-use super::{Outcome, exists, expect_generation, invalid, not_found};
+use super::{Outcome, copy_source, exists, expect_generation, invalid, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
 use crate::level::LEVEL_9;
-use crate::volume::{COLLECTION, Content, FEATURE, Job, Origin, Stage, Volume, VolumeSnapshot, size};
+use crate::snapshot::{Snapshot, VolumeSpec};
+use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
 
 pub(super) use user::{fits, keeps, usable};
@@ -34,7 +35,8 @@ impl Change for VolumeCommand {
             VolumeCommand::UpdateSnapshot { volume, id, name, description, expires_at } => {
                 snapshot::update(state, (*volume, *id), name, (description, *expires_at))
             }
-            VolumeCommand::DeleteSnapshot { volume, id } => snapshot::delete(state, (*volume, *id)),
+            VolumeCommand::DeleteSnapshot { id, .. } if state.snapshot_tombstones.contains_key(id) => Ok(()),
+            VolumeCommand::DeleteSnapshot { volume, id } => super::snapshot_stage::delete(state, (*volume, *id)),
             VolumeCommand::Report { id, epoch, report } => report::accept(state, *id, *epoch, report),
         }
     }
@@ -70,7 +72,7 @@ impl Change for VolumeCommand {
     }
 
     fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {
-        let held = |volume: &Volume| Held {
+        let held = |volume: &CustomVolume| Held {
             section: Section::Volumes,
             what: "storage volume",
             collection: COLLECTION,
@@ -101,22 +103,22 @@ impl Change for VolumeCommand {
                 broken.push(format!("storage volume {name} is in a project that has none of its own"));
             }
         }
-        snapshot::check(state, broken);
+
         user::check(state, broken);
         attached_move::broken(state, broken);
     }
 }
 
 /// Key of a volume in the index of names.
-fn key(volume: &Volume) -> (PoolName, ProjectName, VolumeName, NodeId) {
+fn key(volume: &CustomVolume) -> (PoolName, ProjectName, VolumeName, NodeId) {
     (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner)
 }
 
-fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut Volume, Rejected> {
+fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut CustomVolume, Rejected> {
     state.volumes.get_mut(&id).ok_or_else(|| not_found("storage volume", id))
 }
 
-fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot]) -> Outcome {
+fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -> Outcome {
     if let Some(same) = state.volumes.get(&volume.id) {
         // The proposer retries because the first reply was lost. Only what never changes shows that it is the same.
         return if (same.owner, same.created_at) == (volume.owner, volume.created_at) {
@@ -150,7 +152,8 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
     let incoming = snapshot::incoming(state, volume.id, snapshots)?;
-    let fresh = Volume { generation: Generation(1), stage: Stage::Pending, job: Job::default(), ..volume.clone() };
+    let fresh =
+        CustomVolume { generation: Generation(1), stage: Stage::Pending, job: JobRecord::default(), ..volume.clone() };
     let mut after = state.clone();
     if after.lost_volumes.remove(&fresh.id) {
         after.volume_tombstones.remove(&fresh.id);
@@ -166,7 +169,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
     Ok(())
 }
 
-fn free_name(state: &ClusterState, volume: &Volume) -> Outcome {
+fn free_name(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     if state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
         Err(exists("storage volume", &volume.name))
     } else {
@@ -197,7 +200,7 @@ fn update(
         Content::Iso if new != old => return refused("an ISO image keeps its size"),
         Content::Block | Content::Iso => {}
     }
-    let changed = Volume {
+    let changed = CustomVolume {
         description: description.clone(),
         config: config.clone(),
         generation: found.generation.next(),
@@ -217,7 +220,7 @@ fn rename(state: &mut ClusterState, id: VolumeId, name: &VolumeName) -> Outcome 
     if found.name == *name {
         return Ok(());
     }
-    let renamed = Volume { name: name.clone(), generation: found.generation.next(), ..found.clone() };
+    let renamed = CustomVolume { name: name.clone(), generation: found.generation.next(), ..found.clone() };
     free_name(state, &renamed)?;
     let mut after = state.clone();
     after.volume_names.remove(&key(&found));

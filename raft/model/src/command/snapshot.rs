@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{Command, VolumeCommand};
+use crate::snapshot::{Snapshot, Stage, VolumeSpec};
+use crate::volume::{Record, Volume};
 use crate::{Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
 
 /// Snapshots of instances.
@@ -88,6 +91,30 @@ impl SnapshotCommand {
             | SnapshotCommand::CreateWithMemory { instance, .. }
             | SnapshotCommand::CreateWithVolumes { instance, .. }
             | SnapshotCommand::Quiesced { instance, .. } => *instance,
+        }
+    }
+}
+
+impl Volume<'_> {
+    /// Returns the command that requests a snapshot of this volume alone.
+    pub fn take_snapshot(self, id: SnapshotId, name: SnapshotName, at: Timestamp, expires_at: Timestamp) -> Command {
+        match self.record {
+            Record::Root(instance) => {
+                Command::Snapshot(SnapshotCommand::Create { instance: instance.id, id, name, at, expires_at })
+            }
+            Record::Custom(_) => {
+                let (volume, stage, spec) = (self.id, Stage::Pending, VolumeSpec::default());
+                let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
+                Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
+            }
+        }
+    }
+
+    /// Returns the command that requests the deletion of a snapshot.
+    pub fn delete_snapshot(self, id: SnapshotId) -> Command {
+        match self.record {
+            Record::Root(instance) => Command::Snapshot(SnapshotCommand::Delete { instance: instance.id, id }),
+            Record::Custom(_) => Command::Volume(VolumeCommand::DeleteSnapshot { volume: self.id, id }),
         }
     }
 }

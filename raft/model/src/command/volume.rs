@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::instance::Config;
-use crate::volume::{Report, Volume, VolumeSnapshot, Work};
+use crate::snapshot::{Snapshot, VolumeSpec};
+use crate::volume::{CustomVolume, Report, Work};
 use crate::{Epoch, Generation, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
 
 /// Storage volumes and their snapshots. All of level 9.
@@ -11,9 +12,9 @@ use crate::{Epoch, Generation, SnapshotId, SnapshotName, Timestamp, VolumeId, Vo
 pub enum VolumeCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.
     Create {
-        volume: Box<Volume>,
+        volume: Box<CustomVolume>,
         /// Snapshots that arrive with the content.
-        snapshots: Vec<VolumeSnapshot>,
+        snapshots: Vec<Snapshot<VolumeSpec>>,
     },
     Update {
         id: VolumeId,
@@ -31,14 +32,14 @@ pub enum VolumeCommand {
         id: VolumeId,
         work: Work,
         /// Snapshots that arrive with the content.
-        snapshots: Vec<VolumeSnapshot>,
+        snapshots: Vec<Snapshot<VolumeSpec>>,
     },
     /// Requests deletion of the volume with its snapshots.
     Delete {
         id: VolumeId,
     },
     /// Requests a snapshot of the volume as it is when this command is applied.
-    AddSnapshot(Box<VolumeSnapshot>),
+    AddSnapshot(Box<Snapshot<VolumeSpec>>),
     UpdateSnapshot {
         volume: VolumeId,
         id: SnapshotId,

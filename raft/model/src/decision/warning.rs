@@ -9,7 +9,7 @@ use crate::network::nic::fixed;
 use crate::pool::PoolStatus;
 use crate::volume::{COLLECTION, Origin};
 use crate::warning::{Cause, Kind, Status, Warning};
-use crate::{ClusterState, InstanceId, NodeId, Timestamp, WarningId};
+use crate::{ClusterState, NodeId, Timestamp, WarningId};
 
 /// Seconds to keep resolved warnings: one day.
 const KEEP: u64 = 24 * 3600;
@@ -73,11 +73,8 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
 fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for ((volume, backup_target), series) in state.series.iter() {
         let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
-        let (project, entity) = match (state.instances.get(&InstanceId(volume.0)), state.volumes.get(volume)) {
-            (Some(instance), _) => (&instance.project, format!("/1.0/instances/{}", instance.name)),
-            (None, Some(volume)) => (&volume.project, format!("/1.0/{COLLECTION}/{}", volume.path())),
-            (None, None) => continue,
-        };
+        let Some(volume) = state.volume(*volume) else { continue };
+        let (project, entity) = (volume.project(), volume.path());
         let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
         // There may be several targets.
         let reported = found.entry(cause).or_default();

@@ -28,10 +28,6 @@ impl Instance {
 
     /// Says which work is replacing the content, if any.
     pub(crate) fn content_work(&self) -> Option<&'static str> {
-        if self.pending.refresh.is_some() {
-            Some("is being refreshed")
-        } else {
-            self.pending_restore().map(|_| "is being restored")
-        }
+        self.job().map(|job| job.work.verb())
     }
 }

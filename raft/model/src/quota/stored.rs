@@ -6,7 +6,7 @@ use super::{Resource, instances, volumes};
 use crate::instance::Instance;
 use crate::keys::instance::REPLICATION_TARGETS;
 use crate::level::LEVEL_10;
-use crate::volume::Volume;
+use crate::volume::CustomVolume;
 use crate::{ClusterState, ProjectName, VolumeId};
 
 /// Returns the number of standby copies that an instance requests. They count even while no member can keep them, so that
@@ -26,7 +26,8 @@ pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BT
         if copies == 0 {
             continue;
         }
-        let is_attached = |volume: &&Volume| instance.placement.owner().is_none_or(|(owner, _)| owner == volume.owner);
+        let is_attached =
+            |volume: &&CustomVolume| instance.placement.owner().is_none_or(|(owner, _)| owner == volume.owner);
         for (_, disk) in state.volume_disks(project, &instance.spec) {
             for volume in state.volumes_named(&disk.pool, project, &disk.volume).filter(is_attached) {
                 let most = all.entry(volume.id).or_insert(0);
@@ -38,7 +39,7 @@ pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BT
 }
 
 /// Returns the volume that this one replaces at the end of a move.
-pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &Volume) -> Option<&'a Volume> {
+pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &CustomVolume) -> Option<&'a CustomVolume> {
     volume.copies().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source))
 }
 

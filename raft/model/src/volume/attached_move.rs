@@ -3,7 +3,7 @@
 //! They are chosen when its move begins, keep their ids, and get their new owner and the epoch of the move with its commit.
 //! Until then they stay as they are, except for what the guest writes.
 
-use super::{Content, Volume};
+use super::{Content, CustomVolume};
 use crate::device::VolumeDisk;
 use crate::instance::{Instance, Kind, Spec};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
@@ -11,13 +11,13 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, Volu
 impl ClusterState {
     /// Returns the volumes that would move along with an instance to another member, given its project and spec there:
     /// those that are attached now and stay attached.
-    pub fn volumes_to_move(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
+    pub fn volumes_to_move(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&CustomVolume> {
         let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
         if self.volumes.is_empty() {
             return Vec::new();
         }
-        let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&Volume> {
+        let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&CustomVolume> {
             let disks = self.volume_disks(project, spec);
             disks.iter().filter_map(|(_, disk)| self.volume_on(owner, project, disk)).collect()
         };
@@ -30,7 +30,7 @@ impl ClusterState {
     }
 
     /// Says why an instance cannot take these volumes to the member `to`, or to any if that is `None`.
-    pub fn cannot_move(&self, instance: &Instance, volumes: &[&Volume], to: Option<NodeId>) -> Option<String> {
+    pub fn cannot_move(&self, instance: &Instance, volumes: &[&CustomVolume], to: Option<NodeId>) -> Option<String> {
         volumes.iter().find_map(|volume| {
             let name = &volume.name;
             if let Some(other) = self.instances_with(volume).find(|user| user.id != instance.id) {
@@ -44,14 +44,14 @@ impl ClusterState {
     }
 
     /// Says that a member cannot take a volume because of its name.
-    pub fn name_conflict(&self, node: NodeId, volume: &Volume) -> Option<String> {
+    pub fn name_conflict(&self, node: NodeId, volume: &CustomVolume) -> Option<String> {
         let member = &self.members.get(&node).filter(|_| self.has_namesake(node, volume))?.name;
         Some(format!("{member} has another storage volume {} in pool {}: rename one of them", volume.name, volume.pool))
     }
 
     /// Whether another volume with the same name is on a member, or in transit to it.
-    pub fn has_namesake(&self, node: NodeId, volume: &Volume) -> bool {
-        let Volume { pool, project, name, .. } = volume;
+    pub fn has_namesake(&self, node: NodeId, volume: &CustomVolume) -> bool {
+        let CustomVolume { pool, project, name, .. } = volume;
         let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
         let arriving = self.arriving(node, (pool, project, name)).map(|other| other.id);
         there.into_iter().chain(arriving).any(|id| id != volume.id)
@@ -66,7 +66,7 @@ impl ClusterState {
     }
 
     /// Returns the volumes that an instance is taking to another member.
-    pub fn volumes_moving_with(&self, id: InstanceId) -> Vec<&Volume> {
+    pub fn volumes_moving_with(&self, id: InstanceId) -> Vec<&CustomVolume> {
         let is_carried = |volume: &&VolumeId| self.moving_with(**volume).is_some_and(|mover| mover.id == id);
         self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
     }
@@ -77,13 +77,13 @@ impl ClusterState {
     }
 
     /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
-    pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&Volume> {
+    pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&CustomVolume> {
         let arriving = || self.arriving(node, (&disk.pool, &self.volume_project(project), &disk.volume));
         self.volume_on(node, project, disk).or_else(arriving)
     }
 
     /// Says why nobody but a guest may change a volume now.
-    pub fn volume_fixed(&self, volume: &Volume) -> Option<&'static str> {
+    pub fn volume_fixed(&self, volume: &CustomVolume) -> Option<&'static str> {
         self.volume_busy(volume).or_else(|| self.moving_with(volume.id).map(|_| "is being moved with its instance"))
     }
 
@@ -103,7 +103,7 @@ impl ClusterState {
     }
 
     /// Returns the highest epoch that a volume has had, or that a move was to give it.
-    pub(crate) fn latest_epoch_of(&self, volume: &Volume) -> Epoch {
+    pub(crate) fn latest_epoch_of(&self, volume: &CustomVolume) -> Epoch {
         self.volume_moves.get(&volume.id).map_or(volume.epoch, |(_, epoch)| volume.epoch.max(*epoch))
     }
 
@@ -111,7 +111,7 @@ impl ClusterState {
         self.moving_with(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
     }
 
-    fn arriving(&self, node: NodeId, named: (&PoolName, &ProjectName, &VolumeName)) -> Option<&Volume> {
+    fn arriving(&self, node: NodeId, named: (&PoolName, &ProjectName, &VolumeName)) -> Option<&CustomVolume> {
         let arriving = self.volume_moves.keys().filter(|id| self.is_arriving(node, **id));
         let mut volumes = arriving.filter_map(|id| self.volumes.get(id));
         volumes.find(|volume| (&volume.pool, &volume.project, &volume.name) == named)

@@ -3,16 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use uuid::Uuid;
-
-use super::{CopyOf, Stage, Volume, VolumeSnapshot, Work};
+use super::{CopyOf, CustomVolume, Stage, Work};
 use crate::device::{VolumeDisk, is_volume};
 use crate::instance::{Devices, Instance, Placement, Spec};
 use crate::keys::{Key, project};
 use crate::profile::Profile;
-use crate::{
-    ClusterState, Epoch, InstanceId, NodeId, PoolName, ProfileName, ProjectName, SnapshotId, VolumeId, VolumeName,
-};
+use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProfileName, ProjectName, VolumeId, VolumeName};
 
 /// Project key that gives a project its own volumes; on by default.
 pub const FEATURE: Key<bool> = project::FEATURES_STORAGE_VOLUMES;
@@ -23,12 +19,12 @@ pub(crate) fn has(project: &ProjectName, config: &BTreeMap<String, String>) -> b
 }
 
 /// Whether one of the devices is the volume, or a part of it.
-fn has_volume(devices: &Devices, volume: &Volume) -> bool {
+fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
     devices.values().any(|properties| is_volume(properties, &volume.pool, &volume.name))
 }
 
 /// Whether the instance is on the member of the volume, or may get there.
-fn reaches(instance: &Instance, volume: &Volume) -> bool {
+fn reaches(instance: &Instance, volume: &CustomVolume) -> bool {
     matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.owner)
 }
 
@@ -47,24 +43,21 @@ impl ClusterState {
         pool: &PoolName,
         project: &ProjectName,
         name: &VolumeName,
-    ) -> impl Iterator<Item = &Volume> {
+    ) -> impl Iterator<Item = &CustomVolume> {
         let project = self.volume_project(project);
         let key = |node: u64| (pool.clone(), project.clone(), name.clone(), NodeId(node));
         self.volume_names.range(key(0)..=key(u64::MAX)).filter_map(|(_, id)| self.volumes.get(id))
     }
 
     /// Returns the volume that a device means if its instance, of this project, is on `node`.
-    pub fn volume_on(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&Volume> {
+    pub fn volume_on(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&CustomVolume> {
         let key = (disk.pool.clone(), self.volume_project(project), disk.volume.clone(), node);
         self.volumes.get(self.volume_names.get(&key)?)
     }
 
     /// Returns the pool of a volume. The root volume of an instance has the instance's id.
     pub fn pool_of(&self, id: VolumeId) -> Option<PoolName> {
-        match self.instances.get(&InstanceId(id.0)) {
-            Some(instance) => self.root_pool(&instance.project, &instance.spec),
-            None => self.volumes.get(&id).map(|volume| volume.pool.clone()),
-        }
+        self.volume(id)?.pool_name()
     }
 
     /// Whether a member may remove its data of a volume that does not belong there: the volume has another owner, or
@@ -85,12 +78,6 @@ impl ClusterState {
         is_deleted && !self.lost_volumes.contains_key(&id) || id.is_standby() && self.members.keys().any(original)
     }
 
-    /// Returns the snapshots of a storage volume in any stage, oldest first.
-    pub fn snapshots_of_volume(&self, id: VolumeId) -> impl Iterator<Item = &VolumeSnapshot> {
-        let bound = |uuid: Uuid| (id, SnapshotId(uuid));
-        self.volume_snapshots.range(bound(Uuid::nil())..=bound(Uuid::max())).map(|(_, snapshot)| snapshot)
-    }
-
     /// Returns the storage volumes among an instance's expanded devices.
     pub fn volume_disks(&self, project: &ProjectName, spec: &Spec) -> Vec<(String, VolumeDisk)> {
         let devices = self.parsed_devices(project, spec).into_iter();
@@ -99,19 +86,19 @@ impl ClusterState {
 
     /// Says why no guest may use a volume now: its content is about to be replaced, or to move away. The agent waits
     /// with a start until then.
-    pub fn volume_busy(&self, volume: &Volume) -> Option<&'static str> {
+    pub fn volume_busy(&self, volume: &CustomVolume) -> Option<&'static str> {
         let moves = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
         volume.job.work.as_ref().map(Work::verb).or_else(moves)
     }
 
     /// Returns the volumes that are being copied from this one.
-    pub(crate) fn copies_of(&self, id: VolumeId) -> impl Iterator<Item = (&Volume, &CopyOf)> {
+    pub(crate) fn copies_of(&self, id: VolumeId) -> impl Iterator<Item = (&CustomVolume, &CopyOf)> {
         let copies = self.volumes.values().filter_map(|volume| Some((volume, volume.copies()?)));
         copies.filter(move |(_, copy)| copy.source == id)
     }
 
     /// Returns the instances that have the volume as a device, themselves or through a profile.
-    pub fn instances_with<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Instance> {
+    pub fn instances_with<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Instance> {
         let with = self.profiles.values().filter(|profile| has_volume(&profile.devices, volume));
         let named: BTreeSet<&ProfileName> = with.map(|profile| &profile.name).collect();
         // Few instances have volumes: only theirs are worth expanding.
@@ -127,7 +114,7 @@ impl ClusterState {
     }
 
     /// Returns the profiles that have the volume as a device.
-    pub(crate) fn profiles_with<'a>(&'a self, volume: &'a Volume) -> impl Iterator<Item = &'a Profile> {
+    pub(crate) fn profiles_with<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Profile> {
         let with = self.profiles.values().filter(move |profile| has_volume(&profile.devices, volume));
         with.filter(move |profile| self.volume_project(&profile.project) == volume.project)
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Content, Volume};
+use super::{Content, CustomVolume};
 use crate::instance::Instance;
 use crate::level::LEVEL_10;
 use crate::{ClusterState, VolumeId};
@@ -14,7 +14,7 @@ use crate::{ClusterState, VolumeId};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstanceGroup<'a> {
     pub instances: Vec<&'a Instance>,
-    pub volumes: Vec<&'a Volume>,
+    pub volumes: Vec<&'a CustomVolume>,
 }
 
 impl<'a> InstanceGroup<'a> {
@@ -47,7 +47,7 @@ impl<'a> InstanceGroup<'a> {
 
 impl ClusterState {
     /// Returns the storage volumes that an instance has on its member.
-    pub fn volumes_of(&self, instance: &Instance) -> Vec<&Volume> {
+    pub fn volumes_of(&self, instance: &Instance) -> Vec<&CustomVolume> {
         self.volumes_to_move(instance, (&instance.project, &instance.spec))
     }
 
@@ -88,7 +88,7 @@ impl ClusterState {
         let others = instance.pending.moves_with.iter().filter_map(|id| self.instances.get(id));
         let mut instances: Vec<&Instance> = others.chain([instance]).collect();
         instances.sort_by_key(|instance| instance.id);
-        let mut volumes: Vec<&Volume> = instances.iter().flat_map(|i| self.volumes_moving_with(i.id)).collect();
+        let mut volumes: Vec<&CustomVolume> = instances.iter().flat_map(|i| self.volumes_moving_with(i.id)).collect();
         volumes.sort_by_key(|volume| volume.id);
         InstanceGroup { instances, volumes }
     }

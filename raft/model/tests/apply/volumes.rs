@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::{InstanceCommand, ProfileCommand, VolumeCommand};
 use basalt_model::instance::{self, Placement};
-use basalt_model::snapshot::{Snapshot, Stage as Taken};
-use basalt_model::volume::{Content, CopyOf, Job, Origin, Report, Stage, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, Stage as Taken, VolumeSpec};
+use basalt_model::volume::{Content, CopyOf, CustomVolume, JobRecord, Origin, Report, Stage, Work};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, NodeId, ProfileName, ProjectName, SnapshotId, SnapshotName, Timestamp,
     VolumeId, VolumeName,
@@ -47,13 +47,12 @@ fn fresh(at: Timestamp, number: usize) -> SnapshotId {
     SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x40 + number as u128))
 }
 
-fn snapshot(volume: VolumeId, id: SnapshotId, name: &str, at: Timestamp) -> VolumeSnapshot {
-    VolumeSnapshot {
+fn snapshot(volume: VolumeId, id: SnapshotId, name: &str, at: Timestamp) -> Snapshot<VolumeSpec> {
+    Snapshot {
         id,
         volume,
         name: SnapshotName::new(name).unwrap(),
-        description: String::new(),
-        config: BTreeMap::new(),
+        spec: VolumeSpec { description: String::new(), config: BTreeMap::new() },
         created_at: at,
         expires_at: Timestamp::NEVER,
         stage: Taken::Ready,
@@ -61,8 +60,8 @@ fn snapshot(volume: VolumeId, id: SnapshotId, name: &str, at: Timestamp) -> Volu
     }
 }
 
-fn volume(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Volume {
-    Volume {
+fn volume(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> CustomVolume {
+    CustomVolume {
         id: volume_id(state, a),
         pool: pool(b),
         project: if e % 4 == 0 { project(e / 4) } else { ProjectName::default_project() },
@@ -80,7 +79,7 @@ fn volume(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Volume {
         created_at: Timestamp(1),
         generation: Generation(9),
         stage: Stage::Ready,
-        job: Job { number: 9, work: None, failed: None },
+        job: JobRecord { number: 9, work: None, failed: None },
     }
 }
 
@@ -98,8 +97,9 @@ fn copy(
     to: VolumeId,
     [a, b, c]: [u8; 3],
     at: Timestamp,
-) -> Option<(Volume, CopyOf, Vec<VolumeSnapshot>)> {
-    let ready: Vec<&Volume> = state.volumes.values().filter(|volume| volume.is_ready() && volume.id != to).collect();
+) -> Option<(CustomVolume, CopyOf, Vec<Snapshot<VolumeSpec>>)> {
+    let ready: Vec<&CustomVolume> =
+        state.volumes.values().filter(|volume| volume.is_ready() && volume.id != to).collect();
     let source = (*ready.get(usize::from(a) % ready.len().max(1))?).clone();
     let taken = state.snapshots_of_volume(source.id).filter(|s| s.is_ready() || c % 8 == 0).enumerate();
     let snapshots: Vec<_> = taken.map(|(number, s)| (s.id, fresh(at, number))).collect();
@@ -124,7 +124,10 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
             let (content, project, owner) =
                 (source.content, source.project, if e % 4 == 0 { new.owner } else { source.owner });
             let origin = Origin::Copy(Box::new(copy));
-            VolumeCommand::Create { volume: Box::new(Volume { content, project, owner, origin, ..new }), snapshots }
+            VolumeCommand::Create {
+                volume: Box::new(CustomVolume { content, project, owner, origin, ..new }),
+                snapshots,
+            }
         }
         3 => VolumeCommand::Rename { id, name: name(c) },
         4 => VolumeCommand::Update { id, expect: expect(b), description: c.to_string(), config: config(d) },
@@ -158,7 +161,7 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
 }
 
 /// What the owner would currently report, three times out of four.
-fn report(state: &ClusterState, held: Option<&Volume>, taken: SnapshotId, [b, c]: [u8; 2]) -> Report {
+fn report(state: &ClusterState, held: Option<&CustomVolume>, taken: SnapshotId, [b, c]: [u8; 2]) -> Report {
     let reason = || "full".to_owned();
     let job = held.map_or(1, |volume| volume.job.number);
     let due = held.and_then(|volume| match (&volume.stage, &volume.job.work) {
@@ -193,7 +196,7 @@ fn user_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) 
         new.placement = Placement::On { node: NodeId(*pick(&[1, 1, 2, 9], d)), epoch: Epoch(u64::from(e % 4)) };
         let snapshot = Snapshot {
             id: fresh(at, 0),
-            instance: new.id,
+            volume: new.id.into(),
             name: SnapshotName::new("s0").unwrap(),
             created_at: at,
             expires_at: Timestamp::NEVER,

@@ -3,7 +3,8 @@
 use basalt_model::command::{BackupCommand, ImageCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::image::Image;
 use basalt_model::level::LEVEL_10;
-use basalt_model::volume::{CopyOf, Origin, Report, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{CopyOf, CustomVolume, Origin, Report, Work};
 use basalt_model::{BackupName, SnapshotId, SnapshotName, Timestamp, instance, snapshot};
 
 use super::*;
@@ -19,32 +20,31 @@ fn add(image: Image) -> Command {
     Command::Image(ImageCommand::Add(Box::new(image)))
 }
 
-fn volume(name: &str) -> Volume {
-    Volume { project: p(), config: map(&[("size", "5MiB")]), ..testing::volume("default", name) }
+fn volume(name: &str) -> CustomVolume {
+    CustomVolume { project: p(), config: map(&[("size", "5MiB")]), ..testing::volume("default", name) }
 }
 
-fn report(volume: &Volume, report: Report) -> Command {
+fn report(volume: &CustomVolume, report: Report) -> Command {
     Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })
 }
 
-pub(super) fn made(state: &mut ClusterState, name: &str) -> Volume {
+pub(super) fn made(state: &mut ClusterState, name: &str) -> CustomVolume {
     let volume = volume(name);
     state.apply(&with_snapshots(&volume, Vec::new())).unwrap();
     state.apply(&report(&volume, Report::Ready)).unwrap();
     volume
 }
 
-fn with_snapshots(volume: &Volume, snapshots: Vec<VolumeSnapshot>) -> Command {
+fn with_snapshots(volume: &CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots })
 }
 
-fn snapshot(volume: &Volume, number: u128) -> VolumeSnapshot {
-    VolumeSnapshot {
+fn snapshot(volume: &CustomVolume, number: u128) -> Snapshot<VolumeSpec> {
+    Snapshot {
         id: SnapshotId(Uuid::from_u128(number)),
         volume: volume.id,
         name: SnapshotName::new(format!("s{number}")).unwrap(),
-        description: String::new(),
-        config: map(&[]),
+        spec: VolumeSpec { description: String::new(), config: map(&[]) },
         created_at: Timestamp(5),
         expires_at: Timestamp::NEVER,
         stage: snapshot::Stage::Pending,
@@ -133,7 +133,8 @@ fn snapshots_are_limited_and_blocked_however_they_arrive() {
     state.apply(&take(1)).unwrap();
     state.apply(&report(&data, Report::Taken { snapshot: snapshot(&data, 1).id, size: 0 })).unwrap();
     state.apply(&bound(&[("limits.snapshots", "1"), ("restricted", "true")])).unwrap();
-    let other = |origin| with_snapshots(&Volume { origin, ..volume("other") }, vec![snapshot(&volume("other"), 2)]);
+    let other =
+        |origin| with_snapshots(&CustomVolume { origin, ..volume("other") }, vec![snapshot(&volume("other"), 2)]);
     let copy = |moves| {
         let snapshots = vec![(snapshot(&data, 1).id, snapshot(&data, 2).id)];
         other(Origin::Copy(Box::new(CopyOf { source: data.id, point: None, snapshots, moves })))
@@ -170,7 +171,7 @@ fn backups_are_limited() {
 #[test]
 fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
     let mut state = begun(LEVEL_10);
-    let kept = Volume { origin: Origin::Abandoned, ..volume("kept") };
+    let kept = CustomVolume { origin: Origin::Abandoned, ..volume("kept") };
     for command in
         [profile(&[], &ROOT), bound(&[("limits.disk", "10MiB")]), create(1, &[]), with_snapshots(&kept, Vec::new())]
     {
@@ -193,7 +194,7 @@ fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
 #[test]
 fn snapshots_of_shared_volumes_count_for_the_default_project() {
     let (mut state, default) = (begun(LEVEL_10), ProjectName::default_project());
-    let data = Volume { project: default.clone(), ..volume("data") };
+    let data = CustomVolume { project: default.clone(), ..volume("data") };
     let (id, epoch, at) = (InstanceId(Uuid::from_u128(1)), data.epoch, Timestamp(1));
     let mut spec = Box::new(spec(&[]));
     let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
@@ -212,7 +213,7 @@ fn snapshots_of_shared_volumes_count_for_the_default_project() {
         state.apply(&command).unwrap();
     }
     state.projects.get_mut(&default).unwrap().config = map(&[("limits.snapshots", "0")]);
-    let VolumeSnapshot { id: new, name, expires_at, .. } = snapshot(&data, 1);
+    let Snapshot { id: new, name, expires_at, .. } = snapshot(&data, 1);
     let take = SnapshotCommand::CreateWithVolumes { instance: id, id: new, name, at, expires_at };
     refused(&mut state, &Command::Snapshot(take), "limits.snapshots", &["default"]);
 }

@@ -193,7 +193,7 @@ fn a_refresh_may_come_from_outside() {
     for failed in [None, Some("the other server has gone".to_owned())] {
         let mut world = with_b();
         let theirs = world.0.snapshots.get(&(id("b"), shot(50))).unwrap();
-        let sent = Snapshot { id: shot(51), instance: id("a"), stage: Stage::Pending, ..theirs.clone() };
+        let sent = Snapshot { id: shot(51), volume: id("a").into(), stage: Stage::Pending, ..theirs.clone() };
         let receive = |request, obsolete: &[u128]| {
             let (id, snapshots) = (id("a"), vec![sent.clone()]);
             let obsolete = obsolete.iter().copied().map(shot).collect();

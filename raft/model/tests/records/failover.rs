@@ -8,7 +8,7 @@ use basalt_model::instance::{CopyOf, Intent, LiveStage, Origin, Phase, Report, S
 use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Health};
 use basalt_model::target::Target;
-use basalt_model::volume::{self, Volume};
+use basalt_model::volume::{self, CustomVolume};
 use basalt_model::warning::Kind;
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp, testing};
 
@@ -210,7 +210,7 @@ fn a_refresh_fails_if_its_member_is_lost() {
 #[test]
 fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
     let mut world = World::new();
-    let kept = Volume { origin: volume::Origin::Abandoned, ..testing::volume("p", "a-lost-1") };
+    let kept = CustomVolume { origin: volume::Origin::Abandoned, ..testing::volume("p", "a-lost-1") };
     let (id, volume) = (kept.id, Box::new(kept));
     let create = Command::Volume(VolumeCommand::Create { volume, snapshots: Vec::new() });
     world.0.feature_level = 2;

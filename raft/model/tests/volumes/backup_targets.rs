@@ -6,7 +6,7 @@ use basalt_model::generation::Expect;
 use basalt_model::instance::Intent;
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
-use basalt_model::volume::{CopyOf, Origin, Report, Volume};
+use basalt_model::volume::{CopyOf, CustomVolume, Origin, Report};
 use basalt_model::{BackupTargetName, Command, Epoch, Generation, Rejected, Timestamp, VolumeId};
 
 use crate::volumes::world::{B, World, create, delete, id, mount, report, run, shot, update, volume};
@@ -120,7 +120,7 @@ fn a_moved_volume_goes_on_with_its_series() {
     world.ok(begin(id(1), 1));
     world.ok(end(id(1), 1, None));
     let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
-    let moved = Volume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "moved") };
+    let moved = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..volume(2, "moved") };
     world.ok(create(moved, &[]));
     world.ok(report(2, Report::Ready));
     let series = world.0.series.get(&(id(2), backup_target())).unwrap();

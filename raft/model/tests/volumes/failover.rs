@@ -4,7 +4,7 @@ use basalt_model::command::{FailoverCommand, InstanceCommand};
 use basalt_model::failover::Round;
 use basalt_model::instance::{Intent, Kind};
 use basalt_model::level::LEVEL_9;
-use basalt_model::volume::{Volume, Work};
+use basalt_model::volume::{CustomVolume, Work};
 use basalt_model::{Command, Epoch, Timestamp, VolumeId, testing};
 
 use crate::volumes::world::{A, B, World, begin, id, mount, pool, run, shot, volume};
@@ -73,7 +73,7 @@ fn what_keeps_a_group_from_failing_over_is_named() {
     old.0.feature_level = LEVEL_9;
     let mut vm = World(world.0.clone());
     vm.0.instances.get_mut(&world.get("a").id).unwrap().spec.kind = Kind::VirtualMachine;
-    world.made(Volume { owner: B, ..volume(2, "data") });
+    world.made(CustomVolume { owner: B, ..volume(2, "data") });
     for (mut world, why) in [(old, "upgraded"), (vm, "dir pool p"), (world, "another storage volume data")] {
         assert!(world.0.stays_with_member(world.get("a")).unwrap().contains(why), "{why}");
         world.refused(take_over("a"));

@@ -4,7 +4,7 @@ use basalt_model::command::{InstanceCommand, MemberCommand, VolumeCommand};
 use basalt_model::instance::{Instance, Kind, MovePlan};
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
-use basalt_model::volume::{Content, Report, Volume, Work};
+use basalt_model::volume::{Content, CustomVolume, Report, Work};
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp};
 
 use crate::volumes::world::{
@@ -97,7 +97,7 @@ fn a_volume_stays_as_it_is_during_the_move() {
         world.busy(command, "is being moved");
     }
     world.busy(delete(1), "in use");
-    let namesake = create(Volume { owner: B, ..volume(2, "data") }, &[]);
+    let namesake = create(CustomVolume { owner: B, ..volume(2, "data") }, &[]);
     assert!(world.refused(namesake.clone()).to_string().contains("exists"));
     world.abort("a");
     world.ok(take);
@@ -115,7 +115,7 @@ fn what_cannot_come_along_is_named() {
         assert!(why.to_string().contains("storage volume data is also used by instance b"), "{why}");
     }
     world.ok(world.attach("b", None));
-    world.made(Volume { owner: B, ..volume(2, "data") });
+    world.made(CustomVolume { owner: B, ..volume(2, "data") });
     let taken = "node2 has another storage volume data in pool p";
     assert!(world.refused(world.away("a", Some(B))).to_string().contains(taken));
     world.ok(world.away("a", None));
@@ -144,7 +144,7 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
 #[test]
 fn a_running_vm_keeps_its_disks_and_no_files() {
     let mut world = World::attached();
-    world.made(Volume { content: Content::Block, ..volume(2, "disk") });
+    world.made(CustomVolume { content: Content::Block, ..volume(2, "disk") });
     let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, (&instance.project, &spec));
     let mut vm = world.get("a").clone();
     assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts again");

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, VolumeCommand};
 use basalt_model::instance::{self, Config, Instance, Intent, Phase, StopMode};
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::testing::{self, map};
-use basalt_model::volume::{Report, Stage, Volume, VolumeSnapshot, Work};
+use basalt_model::volume::{CustomVolume, Report, Stage, Work};
 use basalt_model::{
     ClusterState, Command, Epoch, InstanceId, NodeId, PoolName, ProfileName, ProjectName, Rejected, SnapshotId,
     SnapshotName, Timestamp, VolumeId, VolumeName, invariant, snapshot,
@@ -75,7 +76,7 @@ impl World {
     }
 
     /// Creates a volume that is ready.
-    pub(crate) fn made(&mut self, volume: Volume) {
+    pub(crate) fn made(&mut self, volume: CustomVolume) {
         let id = volume.id.0.as_u128();
         self.ok(create(volume, &[]));
         self.ok(report(id, Report::Ready));
@@ -90,7 +91,7 @@ impl World {
         self.0.instances.get(&testing::instance(name).id).unwrap()
     }
 
-    pub(crate) fn volume(&self, number: u128) -> &Volume {
+    pub(crate) fn volume(&self, number: u128) -> &CustomVolume {
         self.0.volumes.get(&id(number)).unwrap()
     }
 
@@ -132,18 +133,17 @@ pub(crate) fn pool(text: &str) -> PoolName {
 }
 
 /// An empty file system in pool `p` of the first member.
-pub(crate) fn volume(number: u128, called: &str) -> Volume {
-    Volume { id: id(number), ..testing::volume("p", called) }
+pub(crate) fn volume(number: u128, called: &str) -> CustomVolume {
+    CustomVolume { id: id(number), ..testing::volume("p", called) }
 }
 
 /// A snapshot, named after its number.
-pub(crate) fn snapshot(volume: u128, number: u128) -> VolumeSnapshot {
-    VolumeSnapshot {
+pub(crate) fn snapshot(volume: u128, number: u128) -> Snapshot<VolumeSpec> {
+    Snapshot {
         id: shot(number),
         volume: id(volume),
         name: SnapshotName::new(format!("s{number}")).unwrap(),
-        description: String::new(),
-        config: Config::new(),
+        spec: VolumeSpec { description: String::new(), config: Config::new() },
         created_at: Timestamp(5),
         expires_at: Timestamp::NEVER,
         stage: snapshot::Stage::Pending,
@@ -156,7 +156,7 @@ pub(crate) fn mount(source: &str) -> [(&str, &str); 4] {
     [("type", "disk"), ("path", "/mnt"), ("pool", "p"), ("source", source)]
 }
 
-pub(crate) fn create(volume: Volume, snapshots: &[VolumeSnapshot]) -> Command {
+pub(crate) fn create(volume: CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: snapshots.to_vec() })
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn rename(number: u128, to: &str) -> Command {
     Command::Volume(VolumeCommand::Rename { id: id(number), name: name(to) })
 }
 
-pub(crate) fn begin(number: u128, work: Work, snapshots: &[VolumeSnapshot]) -> Command {
+pub(crate) fn begin(number: u128, work: Work, snapshots: &[Snapshot<VolumeSpec>]) -> Command {
     Command::Volume(VolumeCommand::Begin { id: id(number), work, snapshots: snapshots.to_vec() })
 }
 

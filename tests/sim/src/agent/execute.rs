@@ -1,9 +1,11 @@
 //! Executes the steps of a plan on the simulated host, and reports their results.
 
 use basalt_agent::instance::plan::{Desired, HostStep, Leftover, Message};
+use basalt_agent::volume::plan::VolumeStep;
 use basalt_driver::State;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
-use basalt_model::instance::{Intent, Origin, Phase, Report, Restore, StopMode};
+use basalt_model::instance::{Intent, Origin, Phase, Report, StopMode};
+use basalt_model::volume::Job;
 use basalt_model::{Command, InstanceId, NodeId, Timestamp};
 
 use super::propose;
@@ -25,20 +27,19 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failu
     world.note(|| format!("{at}: {step:?} of {id} failed: {}", failure.reason));
     let end = |world: &mut World| world.node(at).tasks.get_mut(&id).expect("it was there").failed = true;
     match step {
-        HostStep::TakeSnapshot(snapshot) => {
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
             end(world);
             notify(world, at, target, Message::SnapshotFailed(snapshot, failure.reason));
         }
-        HostStep::RemoveSnapshot(_) => {
+        HostStep::Volume(VolumeStep::RemoveSnapshot(_)) => {
             world.node(at).tasks.remove(&id);
         }
         _ if target.run.intent == Intent::Deleted => {
             world.node(at).tasks.remove(&id);
         }
         // The instance is unchanged, and later requests proceed.
-        HostStep::RestoreSnapshot(_) => {
+        HostStep::Volume(VolumeStep::RunJob(request)) => {
             end(world);
-            let request = target.restore.map_or(target.run.request, |restore| restore.request);
             report(world, at, target, request, Observed { phase: Phase::Stopped, ..failure });
         }
         _ => {
@@ -56,7 +57,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
             let reason = reason.unwrap_or_default();
             return report(world, at, target, target.run.request, Observed { phase, made, reason });
         }
-        Message::Restored(Restore { request, .. }) | Message::Refreshed(request) => {
+        Message::JobEnded(request) => {
             let stopped = Observed { phase: Phase::Stopped, made: true, reason: String::new() };
             return report(world, at, target, request, stopped);
         }
@@ -99,8 +100,8 @@ pub(super) fn execute(
     }
     let failed = |made, phase| move |reason: String| Observed { phase, made, reason };
     Ok(match step {
-        HostStep::EnsureVolume if !image_is_there(world, at, id) => Err(no_image()),
-        HostStep::EnsureVolume => {
+        HostStep::Volume(VolumeStep::Create) if !image_is_there(world, at, id) => Err(no_image()),
+        HostStep::Volume(VolumeStep::Create) => {
             oracle::may_make_volume(world, at, id)?;
             transfer::make_volume(world, at, target).map_err(failed(false, Phase::Failed))
         }
@@ -128,18 +129,18 @@ pub(super) fn execute(
             let resumed = world.node(at).host.set_state(id, State::Frozen, State::Running);
             resumed.map(|()| true).map_err(failed(true, Phase::Frozen))
         }
-        HostStep::RestoreSnapshot(snapshot) => {
+        HostStep::Volume(VolumeStep::RunJob(_)) => {
+            let snapshot = target.job.as_ref().and_then(Job::restores).ok_or("nobody has asked for a refresh")?;
             oracle::may_restore(world, at, id, snapshot)?;
             world.count("restores");
             world.node(at).host.restore(id, snapshot).map(|()| true).map_err(failed(true, Phase::Failed))
         }
-        HostStep::Refresh(_) => return Err("nobody has asked for a refresh".into()),
-        HostStep::TakeSnapshot(snapshot) => {
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
             world.count("snapshots");
             world.node(at).host.take_snapshot(id, snapshot)?;
             Ok(true)
         }
-        HostStep::RemoveSnapshot(snapshot) => {
+        HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
             if let Some(volume) = world.node(at).host.volumes.get_mut(&id) {
                 volume.snapshots.remove(&snapshot);
             }
@@ -156,12 +157,14 @@ pub(super) fn execute(
 fn injected(target: &Desired, step: HostStep) -> Option<Observed> {
     let failed = |made, reason: &str| Some(Observed { phase: Phase::Failed, made, reason: reason.into() });
     match step {
-        HostStep::EnsureVolume => Some(no_image()),
+        HostStep::Volume(VolumeStep::Create) => Some(no_image()),
         HostStep::Prepare | HostStep::Start => failed(true, "the host has failed"),
-        HostStep::RestoreSnapshot(_) => failed(true, "the snapshot cannot be read"),
-        HostStep::TakeSnapshot(_) | HostStep::RemoveSnapshot(_) => failed(true, "the pool is full"),
+        HostStep::Volume(VolumeStep::RunJob(_)) => failed(true, "the snapshot cannot be read"),
+        HostStep::Volume(VolumeStep::TakeSnapshot(_)) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) => {
+            failed(true, "the pool is full")
+        }
         HostStep::Destroy(_) => failed(target.report.as_ref().is_some_and(|r| r.made), "is busy"),
-        HostStep::Stop(_) | HostStep::Pause | HostStep::Resume | HostStep::Refresh(_) => None,
+        HostStep::Stop(_) | HostStep::Pause | HostStep::Resume => None,
     }
 }
 

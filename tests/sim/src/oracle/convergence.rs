@@ -91,7 +91,7 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     }
     let busy = |s: &&Snapshot| matches!(s.stage, Stage::Pending | Stage::Deleting | Stage::Failed { .. });
     if let Some(snapshot) = head.snapshots.values().find(busy) {
-        return Some(format!("snapshot {} of {} is {:?}", snapshot.name, snapshot.instance, snapshot.stage));
+        return Some(format!("snapshot {} of {} is {:?}", snapshot.name, snapshot.instance(), snapshot.stage));
     }
     let waiting = |i: &&Instance| i.placement.owner().is_none() || i.run.intent == Intent::Deleted;
     if let Some(instance) = head.instances.values().find(|i| i.placement.moving().is_some()) {

@@ -53,7 +53,7 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
 /// Before a guest is stopped that should run: only a restart may replace it.
 pub(crate) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<(), String> {
     // A restore gives up the guest's present state anyway.
-    let running = |g: &&basalt_driver::GuestStatus| g.state == State::Running && target.restore.is_none();
+    let running = |g: &&basalt_driver::GuestStatus| g.state == State::Running && target.job.is_none();
     let Some(guest) = world.nodes[&at].host.guests.get(&target.id).filter(running) else { return Ok(()) };
     let (from, to) = (guest.start + 1, target.run.start);
     let asked = world.restarts.range((target.id, from)..=(target.id, to.max(from))).next().is_some();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::instance::Instance;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, InstanceId};
 use basalt_scheduler::{Choice, choice, migration_id};
 use basalt_types::instance::Rename;
@@ -51,7 +51,7 @@ pub(crate) async fn with_volumes(call: &Call, plans: Vec<(&Instance, wire::Plan)
 }
 
 /// Measures the root volume of an instance, and these volumes. Samples may be minutes old, and a stopped instance has none.
-async fn size(call: &Call, instance: &Instance, volumes: &[&Volume]) -> Option<u64> {
+async fn size(call: &Call, instance: &Instance, volumes: &[&CustomVolume]) -> Option<u64> {
     let (owner, _) = instance.placement.owner()?;
     let mut bytes = call.ports.volumes.usage_on(owner, instance.id.into()).await?;
     for volume in volumes {

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
-use basalt_model::snapshot::Stage;
-use basalt_model::volume::{Content, Volume, VolumeSnapshot, Work};
+use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
+use basalt_model::volume::{Content, CustomVolume, Work};
 use basalt_model::{ClusterState, Command, SnapshotId, Timestamp, VolumeId};
 use basalt_port::clock;
 use basalt_port::migration::{Incoming, Offered, PayloadKind};
@@ -27,7 +27,7 @@ use crate::wait;
 /// What a request asks for.
 pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
-    old: Option<Volume>,
+    old: Option<CustomVolume>,
     content: Content,
     pool: Pool,
     volume: wire::Volume,
@@ -38,7 +38,7 @@ pub(crate) struct ReceiveRequest {
 
 /// A volume that waits for its content.
 pub(crate) struct Record {
-    volume: Volume,
+    volume: CustomVolume,
     /// Number of the refresh, if that is what it is.
     job: Option<u64>,
 }
@@ -49,12 +49,12 @@ struct Chosen {
     /// As the other server calls them, oldest first.
     names: Vec<String>,
     /// Names and times that they get here.
-    records: Vec<VolumeSnapshot>,
+    records: Vec<Snapshot<VolumeSpec>>,
     warnings: Vec<String>,
 }
 
 impl ReceiveRequest {
-    pub(crate) fn of(old: Option<Volume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
+    pub(crate) fn of(old: Option<CustomVolume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
         let content = match (&old, body.content_type.as_str()) {
             (Some(old), _) => old.content,
             (None, "" | "filesystem") => Content::Files,
@@ -79,7 +79,7 @@ impl ReceiveRequest {
     /// Returns the snapshots that are missing here. All that are here stay.
     fn choose(&self, call: &Call, offered: Vec<Offered>) -> Result<Chosen, Error> {
         let held = self.old.iter().flat_map(|old| call.view.snapshots_of_volume(old.id));
-        let held: Vec<&VolumeSnapshot> = held.filter(|held| held.holds_name()).collect();
+        let held: Vec<&Snapshot<VolumeSpec>> = held.filter(|held| held.holds_name()).collect();
         let is_held = |one: &Offered| held.iter().any(|held| is_same(one, held.name.as_str(), held.created_at));
         let (mut names, mut missing) = (BTreeMap::new(), Vec::new());
         for one in offered.into_iter().filter(|one| !is_held(one)) {
@@ -98,7 +98,7 @@ impl ReceiveRequest {
         call: &Call,
         found: &Config,
         names: Vec<String>,
-    ) -> Result<(Volume, Vec<VolumeSnapshot>, Vec<String>), Error> {
+    ) -> Result<(CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>), Error> {
         let mut volume = self.volume.clone();
         let size = found.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
         if let Some(size) = size.filter(|_| self.content != Content::Files) {
@@ -116,7 +116,7 @@ impl ReceiveRequest {
         Ok((old.clone(), snapshots, Vec::new()))
     }
 
-    fn command(&self, volume: &Volume, snapshots: Vec<VolumeSnapshot>) -> VolumeCommand {
+    fn command(&self, volume: &CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> VolumeCommand {
         match &self.old {
             Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots },
             None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
@@ -173,11 +173,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         let Record { volume, job } = record;
         let event = match job {
             Some(job) => {
-                let delivered = delivery.await;
-                // Even after a failure, nothing else can start until its owner has reported it.
-                let ended = wait::volume::ended(&call.tasks, volume.id, job).await;
-                delivered?;
-                ended?;
+                wait::job::received(&call.tasks, volume.id, job, delivery).await?;
                 "storage-volume-updated"
             }
             None => {
@@ -191,13 +187,12 @@ impl receive::ReceiveRequest for ReceiveRequest {
 }
 
 /// Returns what is known of a snapshot before the other server describes it.
-fn record(offered: &Offered) -> Result<VolumeSnapshot, Error> {
-    Ok(VolumeSnapshot {
+fn record(offered: &Offered) -> Result<Snapshot<VolumeSpec>, Error> {
+    Ok(Snapshot {
         id: SnapshotId(uuid::Uuid::now_v7()),
         volume: VolumeId(uuid::Uuid::nil()),
         name: snapshot_name(&offered.name)?,
-        description: String::new(),
-        config: Default::default(),
+        spec: VolumeSpec { description: String::new(), config: Default::default() },
         created_at: if offered.created_at == Timestamp::NEVER { clock::now() } else { offered.created_at },
         expires_at: Timestamp::NEVER,
         stage: Stage::Receiving,

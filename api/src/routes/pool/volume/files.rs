@@ -1,6 +1,6 @@
 //! Files of file system volumes, over HTTP and SFTP, as for instances. They are on the volume's owner.
 
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_port::files::Tree;
 use basalt_service::volume::{Place, find};
 use basalt_service::volume_resource::url;
@@ -45,7 +45,7 @@ fn path(call: &HttpCall) -> Result<&str, Error> {
     call.query("path").ok_or_else(|| Error::invalid("path", "is missing"))
 }
 
-fn happened(call: &HttpCall, action: &str, volume: &Volume) {
+fn happened(call: &HttpCall, action: &str, volume: &CustomVolume) {
     call.happened(action, url(volume), Some(&volume.project));
 }
 

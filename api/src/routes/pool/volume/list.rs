@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_model::instance::{self, Instance};
 use basalt_model::member::Member;
 use basalt_model::pool::Pool;
-use basalt_model::volume::Volume;
+use basalt_model::volume::CustomVolume;
 use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
 use basalt_port::clock;
 use basalt_service::filter::Filter;
@@ -96,7 +96,7 @@ pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
 }
 
 /// Converts a volume that a user has made.
-pub(super) fn of_user(call: &HttpCall, volume: &Volume, users: bool) -> wire::Volume {
+pub(super) fn of_user(call: &HttpCall, volume: &CustomVolume, users: bool) -> wire::Volume {
     wire::Volume {
         name: volume.name.to_string(),
         kind: "custom".into(),
@@ -123,20 +123,20 @@ fn of_snapshot(of: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Vo
 fn of_users(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
-    let shown = |volume: &&Volume| {
+    let shown = |volume: &&CustomVolume| {
         volume.pool == pool.name
             && volume.holds_name()
             && !volume.is_successor()
             && projects.contains(&volume.project)
             && scope.has(Some(volume.owner))
     };
-    let with_snapshots = |volume: &Volume| {
+    let with_snapshots = |volume: &CustomVolume| {
         let shown = of_user(call, volume, scope.users);
         let snapshots = view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
         let mut all: Vec<wire::Volume> = snapshots
             .map(|snapshot| wire::Volume {
-                description: snapshot.description.clone(),
-                config: snapshot.config.clone(),
+                description: snapshot.spec.description.clone(),
+                config: snapshot.spec.config.clone(),
                 ..of_snapshot(&shown, snapshot.name.as_str(), snapshot.created_at)
             })
             .collect();

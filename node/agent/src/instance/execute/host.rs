@@ -10,16 +10,18 @@ use basalt_migration::pause::{LockedVolumes, while_paused};
 use basalt_model::device::Root;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
 use basalt_model::snapshot_group::GroupVolume;
-use basalt_model::volume::Content;
+use basalt_model::volume::{Content, Job, Volume};
 use basalt_model::{Cluster, Generation, InstanceId, PoolName, SnapshotId, StateView};
 use basalt_pools::layout::{self, accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
-use crate::instance::plan::{Actual, Desired, HostStep, Leftover, SnapshotRequest, ended_before_boot};
+use crate::instance::plan::{Actual, Desired, HostStep, Leftover, ended_before_boot};
 use crate::instance::root::new_volume;
 use crate::instance::spec::{self, Purpose};
-use crate::instance::{copy, desired, memory, observe, requirements, snapshot, templates};
+use crate::instance::{memory, observe, requirements, snapshot, templates};
+use crate::volume::execute as volume;
+use crate::volume::plan::{SnapshotRequest, VolumeStep, requests};
 use crate::{Agent, Context, device};
 
 /// How long a start waits for the lock on each of the instance's volumes, and a change for their sizes.
@@ -34,7 +36,7 @@ pub(super) async fn perform(
 ) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     match step {
-        HostStep::EnsureVolume => ensure_volume(ctx, view, instance, wanted).await,
+        HostStep::Volume(VolumeStep::Create) => ensure_volume(ctx, view, instance, wanted).await,
         HostStep::Prepare => prepare(agent, view, instance, wanted).await,
         HostStep::Start => start(agent, (view, instance), wanted, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
@@ -69,14 +71,12 @@ pub(super) async fn perform(
             agent.migration.downtimes.end(&agent.migration, instance, None);
             Ok(())
         }
-        HostStep::TakeSnapshot(snapshot) => take_snapshot(agent, view, instance, snapshot).await,
-        HostStep::RemoveSnapshot(snapshot) => snapshot::remove(ctx, view, instance, snapshot).await,
-        HostStep::RestoreSnapshot(snapshot) => {
-            snapshot::restore(ctx, view, instance, snapshot).await?;
-            spec::went_back(ctx, wanted).await
+        HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => take_snapshot(agent, view, instance, snapshot).await,
+        HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
+            volume::remove_snapshot(ctx, Volume::root(view, instance), snapshot).await
         }
-        HostStep::Refresh(_) => {
-            copy::refresh(ctx, view, instance).await?;
+        HostStep::Volume(VolumeStep::RunJob(number)) => {
+            volume::run_job(ctx, Volume::root(view, instance), number).await?;
             spec::went_back(ctx, wanted).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
@@ -94,7 +94,7 @@ async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
     };
     let mut view = cluster.view();
     while view.instances.get(&wanted.id).is_some_and(|instance| !overtakes(&instance.run))
-        && !desired::snapshots(&view, wanted.id).iter().any(snapshot)
+        && !requests(&view, wanted.id.into()).iter().any(snapshot)
     {
         view = cluster.changed_since(view.version).await;
     }
@@ -108,10 +108,10 @@ async fn can_go_on(
     instance: &Instance,
     wanted: &Desired,
 ) -> Result<(), StepError> {
-    if let Some(restore) = wanted.restore {
-        return snapshot::check(&agent.ctx, view, instance, restore.snapshot).await;
+    if let Some(restored) = wanted.job.as_ref().and_then(Job::restores) {
+        return snapshot::check(&agent.ctx, view, instance, restored).await;
     }
-    if wanted.run.intent != Intent::Running || wanted.refresh.is_some() {
+    if wanted.run.intent != Intent::Running || wanted.job.is_some() {
         return Ok(());
     }
     requirements::check(view, instance)?;
@@ -147,7 +147,7 @@ async fn take_snapshot(
     }
     // Lock first: a copy may hold the volume for a long time, and the VM must not stay paused that long.
     let _held = ctx.pools.lock(instance.id).snapshot().await;
-    let take = snapshot::take(ctx, view, instance, snapshot);
+    let take = volume::take_snapshot(ctx, Volume::root(view, instance), snapshot);
     match instance.spec.kind {
         Kind::Container => take.await,
         Kind::VirtualMachine => match memory::of_snapshot(view, instance, snapshot) {
@@ -373,7 +373,11 @@ async fn ensure_volume(
     let origin = match &instance.spec.origin {
         Origin::Empty => basalt_storage::Origin::Empty,
         Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, (&root.pool, &store), fingerprint).await?,
-        Origin::Copy(copy) => return copy::make(ctx, view, instance, wanted, copy).await,
+        Origin::Copy(copy) => {
+            let _held = ctx.pools.lock(wanted.id).write().await;
+            let to = new_volume(&store, view, instance, wanted, &root).await?;
+            return volume::copy(ctx, Volume::root(view, instance), &copy.as_ref().into(), &to).await;
+        }
         Origin::External => {
             let _held = ctx.pools.lock(wanted.id).write().await;
             let volume = new_volume(&store, view, instance, wanted, &root).await?;

@@ -1,14 +1,15 @@
 use basalt_driver::guest::CRASHED;
 use basalt_driver::{GuestStatus, State};
-use basalt_model::instance::{Intent, Phase, Report, Restore, Run, StopMode};
+use basalt_model::instance::{Intent, Phase, Report, Run, StopMode};
+use basalt_model::volume::{Job, Work};
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId, Timestamp};
 
 use super::{
-    Actual, Desired, FoundVolume, HostStep, Leftover, Message, SnapshotRequest, Step, plan, plan_orphan,
+    Actual, Desired, FoundVolume, HostStep, Leftover, Message, SnapshotRequest, Step, VolumeStep, plan, plan_orphan,
     remove_snapshot, report,
 };
 
-const ENSURE_VOLUME: Step = Step::Host(HostStep::EnsureVolume);
+const ENSURE_VOLUME: Step = Step::Host(HostStep::Volume(VolumeStep::Create));
 const PREPARE: Step = Step::Host(HostStep::Prepare);
 const START: Step = Step::Host(HostStep::Start);
 const DESTROY_GUEST: Step = Step::Host(HostStep::Destroy(Leftover::Guest));
@@ -34,8 +35,7 @@ fn wanted(intent: Intent, request: u64, start: u64) -> Desired {
         ephemeral: false,
         rebuild: false,
         kept_volume: None,
-        restore: None,
-        refresh: None,
+        job: None,
         snapshots: Vec::new(),
     }
 }
@@ -334,20 +334,15 @@ fn an_edit_of_a_running_guest_is_confirmed() {
 fn perform(step: &Step, desired: &mut Desired, actual: &mut Actual) {
     let mut set = |state| actual.guest = Some(guest(state, desired.run.start));
     match step {
-        Step::Host(HostStep::EnsureVolume) => actual.volume = Some(FoundVolume { epoch: Epoch(1), complete: true }),
+        Step::Host(HostStep::Volume(VolumeStep::Create)) => {
+            actual.volume = Some(FoundVolume { epoch: Epoch(1), complete: true })
+        }
         Step::Host(HostStep::Start | HostStep::Resume) => set(State::Running),
         Step::Host(HostStep::Stop(_)) => set(State::Stopped),
         Step::Host(HostStep::Pause) => set(State::Frozen),
         Step::Host(HostStep::Destroy(Leftover::Guest)) => actual.guest = None,
         Step::Host(HostStep::Destroy(Leftover::Volume)) => actual.volume = None,
-        Step::Host(
-            HostStep::Prepare
-            | HostStep::TakeSnapshot(_)
-            | HostStep::RemoveSnapshot(_)
-            | HostStep::RestoreSnapshot(_)
-            | HostStep::Refresh(_)
-            | HostStep::Destroy(Leftover::Strays),
-        ) => {}
+        Step::Host(HostStep::Prepare | HostStep::Volume(_) | HostStep::Destroy(Leftover::Strays)) => {}
         Step::Notify(Message::Report { phase, .. }) => {
             let request = desired.run.request;
             *desired = reported(desired.clone(), *phase, request);
@@ -365,7 +360,10 @@ fn a_snapshot_is_taken_before_a_later_request_and_removed_after_all_else() {
     let mut desired = reported(wanted(Intent::Running, 4, 3), Phase::Stopped, 3);
     desired.snapshots = vec![SnapshotRequest::Remove(snapshot()), SnapshotRequest::Take(snapshot())];
     let steps = plan(&desired, &host(None));
-    assert_eq!(steps, [HostStep::TakeSnapshot(snapshot()).into(), Message::SnapshotTaken(snapshot()).into()]);
+    assert_eq!(
+        steps,
+        [HostStep::Volume(VolumeStep::TakeSnapshot(snapshot())).into(), Message::SnapshotTaken(snapshot()).into()]
+    );
     desired.snapshots.pop();
     assert!(plan(&desired, &host(None)).contains(&START));
     let desired =
@@ -376,28 +374,30 @@ fn a_snapshot_is_taken_before_a_later_request_and_removed_after_all_else() {
 
 #[test]
 fn a_restore_is_settled_before_the_guest_starts_again() {
-    let restore = Restore { snapshot: snapshot(), request: 5 };
     let mut desired = reported(wanted(Intent::Running, 6, 4), Phase::Running, 4);
-    desired.restore = Some(restore);
+    desired.job = Some(Job { number: 5, work: Work::Restore(snapshot()) });
     let steps = plan(&desired, &host(Some(guest(State::Running, 3))));
-    let back = [HostStep::RestoreSnapshot(snapshot()).into(), Message::Restored(restore).into()];
+    let back = [HostStep::Volume(VolumeStep::RunJob(5)).into(), Message::JobEnded(5).into()];
     assert_eq!((&steps[0], &steps[1..]), (&HostStep::Stop(StopMode::default()).into(), &back[..]));
     // Killed after the stop: the rest is done, and nothing is started.
     assert_eq!(plan(&desired, &host(Some(guest(State::Stopped, 3)))), back);
     // Killed during the restore itself.
     let half = Actual { guest: None, volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), strays: false };
     assert_eq!(plan(&desired, &half), back);
-    desired.restore = None;
+    desired.job = None;
     desired = reported(desired, Phase::Stopped, 5);
     assert_eq!(plan(&desired, &host(Some(guest(State::Stopped, 3))))[0], START);
 }
 
 #[test]
 fn a_refresh_is_settled_before_the_guest_starts() {
-    let desired = Desired { refresh: Some(5), ..reported(wanted(Intent::Running, 6, 4), Phase::Stopped, 4) };
-    let steps = [HostStep::Refresh(5).into(), Message::Refreshed(5).into()];
+    let desired = Desired {
+        job: Some(Job { number: 5, work: Work::Receive }),
+        ..reported(wanted(Intent::Running, 6, 4), Phase::Stopped, 4)
+    };
+    let steps = [HostStep::Volume(VolumeStep::RunJob(5)).into(), Message::JobEnded(5).into()];
     assert_eq!(plan(&desired, &host(None)), steps);
-    let done = Desired { refresh: None, ..reported(desired, Phase::Stopped, 5) };
+    let done = Desired { job: None, ..reported(desired, Phase::Stopped, 5) };
     assert_eq!(plan(&done, &host(None))[0], START);
 }
 

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::{copy_source, job, key, snapshot};
+use super::{job, key};
 use crate::apply::lookup::available;
-use crate::apply::{Outcome, backup, invalid};
+use crate::apply::{Outcome, backup, copy_source, invalid, snapshot_stage};
 use crate::instance::Instance;
 use crate::snapshot::Stage;
-use crate::volume::Volume;
+use crate::volume::CustomVolume;
 use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 
 /// Checks that no other work is in progress on the volumes: the target would not know of it.
-pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> Outcome {
-    for Volume { id, name, .. } in volumes {
+pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
+    for CustomVolume { id, name, .. } in volumes {
         available(state, *id)?;
         copy_source::not_a_source(state, *id, None)
             .map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
@@ -33,16 +33,16 @@ pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> 
 pub(in crate::apply) fn check(
     state: &ClusterState,
     found: &Instance,
-    volumes: &[&Volume],
+    volumes: &[&CustomVolume],
     to: Option<NodeId>,
 ) -> Outcome {
     state.cannot_move(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
 }
 
 /// Assigns the volumes to their new owner.
-pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (owner, epoch): (NodeId, Epoch)) {
+pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&CustomVolume], (owner, epoch): (NodeId, Epoch)) {
     for old in volumes {
-        let new = Volume { owner, epoch, ..(*old).clone() };
+        let new = CustomVolume { owner, epoch, ..(*old).clone() };
         state.volume_moves.remove(&new.id);
         state.volume_names.remove(&key(old));
         state.volume_names.insert(key(&new), new.id);
@@ -52,12 +52,14 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (o
 }
 
 /// Records that a volume continues from a standby copy, which has only these snapshots, and the content from before its job.
-pub(in crate::apply) fn revert(state: &mut ClusterState, volume: &Volume, snapshots: &BTreeSet<SnapshotId>, why: &str) {
+pub(in crate::apply) fn revert(
+    state: &mut ClusterState,
+    volume: &CustomVolume,
+    snapshots: &BTreeSet<SnapshotId>,
+    why: &str,
+) {
     job::end(state, volume.id, volume.job.number, Some(&why.to_owned()));
-    let lost = state.snapshots_of_volume(volume.id).filter(|found| found.is_ready() && !snapshots.contains(&found.id));
-    for id in lost.map(|found| found.id).collect::<Vec<_>>() {
-        snapshot::bury(state, (volume.id, id));
-    }
+    snapshot_stage::forget_lost(state, volume.id, snapshots);
 }
 
 /// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both

@@ -3,15 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use super::copy_source::not_a_source;
-use super::{doom, find, snapshot, user};
+use super::{doom, find, user};
+use crate::apply::copy_source::not_a_source;
 use crate::apply::lookup::available;
-use crate::apply::{Outcome, backup_target, invalid, not_found};
-use crate::volume::{Content, CopyOf, Origin, Stage, Volume, VolumeSnapshot, size};
+use crate::apply::{Outcome, backup_target, invalid, not_found, snapshot_stage};
+use crate::snapshot::{Snapshot, VolumeSpec};
+use crate::volume::{Content, CopyOf, CustomVolume, Origin, Stage, size};
 use crate::{ClusterState, Rejected, VolumeId};
 
 /// Checks that `volume` can get its content from the source of the copy, and that these are the snapshots that come along.
-pub(super) fn check(state: &ClusterState, volume: &Volume, copy: &CopyOf, snapshots: &[VolumeSnapshot]) -> Outcome {
+pub(super) fn check(
+    state: &ClusterState,
+    volume: &CustomVolume,
+    copy: &CopyOf,
+    snapshots: &[Snapshot<VolumeSpec>],
+) -> Outcome {
     if copy.source == volume.id {
         return Err(invalid("source", "a storage volume cannot be copied to itself"));
     }
@@ -20,12 +26,12 @@ pub(super) fn check(state: &ClusterState, volume: &Volume, copy: &CopyOf, snapsh
         return Err(invalid("content_type", format!("the source is of type {}", source.content.as_str())));
     }
     for old in copy.snapshots.iter().map(|(old, _)| old).chain(&copy.point) {
-        if !state.volume_snapshots.get(&(source.id, *old)).is_some_and(VolumeSnapshot::is_ready) {
+        if !state.volume_snapshots.get(&(source.id, *old)).is_some_and(Snapshot::is_ready) {
             return Err(not_found("snapshot", old));
         }
     }
     let point = copy.point.and_then(|point| state.volume_snapshots.get(&(source.id, point)));
-    let copied = size(source.content, point.map_or(&source.config, |snapshot| &snapshot.config));
+    let copied = size(source.content, point.map_or(&source.config, |snapshot| &snapshot.spec.config));
     if volume.content == Content::Block && volume.size() < copied {
         return Err(invalid("config.size", format!("is smaller than the disk {} that is copied", source.name)));
     }
@@ -56,7 +62,7 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let volume = find(state, id)?;
     volume.stage = Stage::Ready;
     let volume = volume.clone();
-    snapshot::arrive(state, id, true);
+    snapshot_stage::end_job(state, id, true);
     let Origin::Copy(copy) = &volume.origin else { return Ok(()) };
     let source = state.volumes.get(&copy.source).filter(|source| copy.moves && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };

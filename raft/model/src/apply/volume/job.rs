@@ -1,13 +1,18 @@
 //! Work that replaces the content of a storage volume.
 
-use super::{copy, copy_source, find, snapshot, user};
+use super::{copy, find, snapshot, user};
 use crate::apply::lookup::available;
-use crate::apply::{Outcome, invalid, not_found};
-use crate::snapshot::Stage;
-use crate::volume::{Job, VolumeSnapshot, Work};
+use crate::apply::{Outcome, copy_source, invalid, not_found, snapshot_stage};
+use crate::snapshot::{Snapshot, Stage, VolumeSpec};
+use crate::volume::{JobRecord, Work};
 use crate::{ClusterState, Rejected, VolumeId};
 
-pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapshots: &[VolumeSnapshot]) -> Outcome {
+pub(super) fn begin(
+    state: &mut ClusterState,
+    id: VolumeId,
+    work: &Work,
+    snapshots: &[Snapshot<VolumeSpec>],
+) -> Outcome {
     let found = available(state, id)?;
     let name = &found.name;
     user::at_rest(state, &found)?;
@@ -18,7 +23,7 @@ pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapsho
     match work {
         Work::Restore(_) if !snapshots.is_empty() => return Err(invalid("snapshots", "none comes with a restore")),
         Work::Restore(wanted) => {
-            if !state.volume_snapshots.get(&(id, *wanted)).is_some_and(VolumeSnapshot::is_ready) {
+            if !state.volume_snapshots.get(&(id, *wanted)).is_some_and(Snapshot::is_ready) {
                 return Err(not_found("snapshot", wanted));
             }
         }
@@ -27,7 +32,7 @@ pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapsho
         Work::Receive => {}
     }
     let incoming = snapshot::incoming(state, id, snapshots)?;
-    find(state, id)?.job = Job { number: found.job.number + 1, work: Some(work.clone()), failed: None };
+    find(state, id)?.job = JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
     snapshot::insert(state, incoming);
     Ok(())
 }
@@ -39,5 +44,5 @@ pub(super) fn end(state: &mut ClusterState, id: VolumeId, number: u64, failed: O
     };
     volume.job.work = None;
     volume.job.failed = failed.cloned();
-    snapshot::arrive(state, id, failed.is_none());
+    snapshot_stage::end_job(state, id, failed.is_none());
 }

@@ -1,7 +1,7 @@
 //! Reports from the owner of a storage volume.
 
-use super::{copy, find, job, remove, snapshot};
-use crate::apply::Outcome;
+use super::{copy, find, job, remove};
+use crate::apply::{Outcome, snapshot_stage};
 use crate::volume::{Report, Stage};
 use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
 
@@ -29,11 +29,11 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
         Report::Ended { job, failed } => job::end(state, id, *job, failed.as_ref()),
         Report::Gone if volume.stage == Stage::Deleting => remove(state, id),
         Report::Gone => return Err(Rejected::Busy(format!("storage volume {} is not being deleted", volume.name))),
-        Report::Taken { snapshot, size } => snapshot::settle(state, (id, *snapshot), stages::Stage::Ready, *size),
+        Report::Taken { snapshot, size } => snapshot_stage::settle(state, (id, *snapshot), stages::Stage::Ready, *size),
         Report::NotTaken { snapshot, reason } => {
-            snapshot::settle(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
+            snapshot_stage::settle(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
         }
-        Report::Removed(snapshot) => snapshot::forget(state, (id, *snapshot)),
+        Report::Removed(snapshot) => snapshot_stage::forget(state, (id, *snapshot)),
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::instance::{Devices, Instance, Placement};
 use crate::keys::InvalidKey;
 use crate::keys::disk::{PATH, SOURCE};
 use crate::keys::volume::SECURITY_SHARED;
-use crate::volume::{Content, Volume};
+use crate::volume::{Content, CustomVolume, Volume};
 use crate::{ClusterState, InstanceId, NodeId, ProjectName, Rejected};
 
 fn wrong(key: &str, why: String) -> InvalidKey {
@@ -19,7 +19,7 @@ fn wrong(key: &str, why: String) -> InvalidKey {
 }
 
 /// Checks that a guest can have the volume where the device wants it.
-fn fit(volume: &Volume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
+fn fit(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
     let name = &volume.name;
     match (volume.content, &disk.path) {
         (Content::Files, Some(_)) => Ok(()),
@@ -53,9 +53,12 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
         let refused = |wrong: InvalidKey| invalid(&format!("devices.{device}.{}", wrong.key), wrong.why);
         let named = state.volumes_named(&disk.pool, &instance.project, &disk.volume);
-        let named: Vec<&Volume> = named.filter(|volume| volume.is_ready()).collect();
+        let named: Vec<&CustomVolume> = named.filter(|volume| volume.is_ready()).collect();
         let Some(first) = named.first() else { return Err(not_found("storage volume", &disk.volume)) };
-        let mut here = named.iter().filter(|volume| owner.is_none_or(|owner| volume.owner == owner)).peekable();
+        let mut here = named
+            .iter()
+            .filter(|volume| owner.is_none_or(|node| Volume::custom(state, volume).reachable_from(node)))
+            .peekable();
         if here.peek().is_none() {
             let (volume, pool) = (&first.name, &first.pool);
             let (there, here) = (called(state, first.owner), owner.map_or("MEMBER", |owner| called(state, owner)));
@@ -100,7 +103,7 @@ pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instan
                 let member = called(state, from);
                 format!("storage volume {name} is on {member}, and does not move with the instance: detach it first")
             }
-            false if !state.volumes_named(&disk.pool, project, name).any(Volume::is_ready) => {
+            false if !state.volumes_named(&disk.pool, project, name).any(CustomVolume::is_ready) => {
                 format!("project {project} has no storage volume {name}: copy it there, or detach it first")
             }
             true | false => continue,
@@ -112,7 +115,7 @@ pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instan
 
 /// Refuses a disk that several instances would write to, unless its user says that its file system is made for that.
 /// `new` may be about to get the volume.
-pub(super) fn may_share(state: &ClusterState, volume: &Volume, new: Option<&Instance>) -> Outcome {
+pub(super) fn may_share(state: &ClusterState, volume: &CustomVolume, new: Option<&Instance>) -> Outcome {
     if volume.content != Content::Block || SECURITY_SHARED.of(&volume.config) {
         return Ok(());
     }
@@ -128,7 +131,7 @@ pub(super) fn may_share(state: &ClusterState, volume: &Volume, new: Option<&Inst
 }
 
 /// Refuses to replace the content of a volume, or to take it away, while a guest uses it.
-pub(super) fn at_rest(state: &ClusterState, volume: &Volume) -> Outcome {
+pub(super) fn at_rest(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     for user in state.instances_with(volume) {
         if let Placement::Moving(to) = &user.placement {
             return Err(to.busy(&user.name));
@@ -142,7 +145,7 @@ pub(super) fn at_rest(state: &ClusterState, volume: &Volume) -> Outcome {
 }
 
 /// Gives everybody who uses `old` the volume `new`, which is in `state` already. After a refusal, `state` is useless.
-pub(super) fn follow(state: &mut ClusterState, old: &Volume, new: &Volume) -> Outcome {
+pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) -> Outcome {
     at_rest(state, old)?;
     let users: Vec<Instance> = state.instances_with(old).cloned().collect();
     let mut profiles: Vec<_> = state.profiles_with(old).cloned().collect();
@@ -183,7 +186,7 @@ pub(super) fn follow(state: &mut ClusterState, old: &Volume, new: &Volume) -> Ou
         let snapshots: Vec<_> = state.snapshots_of(user.id).cloned().collect();
         for mut snapshot in snapshots {
             if replace(&mut snapshot.spec.devices, old, new) {
-                state.snapshots.insert((snapshot.instance, snapshot.id), snapshot);
+                state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
             }
         }
     }
@@ -197,7 +200,7 @@ pub(super) fn follow(state: &mut ClusterState, old: &Volume, new: &Volume) -> Ou
 }
 
 /// Replaces a volume in devices. Returns whether it was there.
-fn replace(devices: &mut Devices, old: &Volume, new: &Volume) -> bool {
+fn replace(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> bool {
     let mut found = false;
     for properties in devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
         set_volume(properties, &new.pool, &new.name);

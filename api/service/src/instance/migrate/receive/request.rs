@@ -131,7 +131,7 @@ impl ReceiveRequest {
                 delete::may_be_replaced(call, old)?;
                 let (id, request) = (old.id, old.run.request + 1);
                 for snapshot in &mut snapshots {
-                    snapshot.instance = id;
+                    snapshot.volume = id.into();
                 }
                 // The old one keeps its configuration: clients change it themselves.
                 warnings = Vec::new();
@@ -193,7 +193,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         let Record { id, refresh } = record;
         let event = match refresh {
             Some(request) => {
-                wait::received(&call.tasks, id, request, delivery).await?;
+                wait::job::received(&call.tasks, id.into(), request, delivery).await?;
                 "instance-updated"
             }
             None => {
@@ -247,7 +247,7 @@ mod tests {
         let second = |at: u64| Timestamp(at * 1_000_000);
         let held = |name: &str, at| Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
-            instance: InstanceId(uuid::Uuid::nil()),
+            volume: InstanceId(uuid::Uuid::nil()).into(),
             name: SnapshotName::new(name).unwrap(),
             created_at: Timestamp(second(at).0 + 5),
             expires_at: Timestamp::NEVER,

@@ -1,0 +1,45 @@
+//! Waits until a restore or a refresh of a volume has ended.
+
+use basalt_model::VolumeId;
+use basalt_model::volume::Stage;
+use basalt_port::PortError;
+
+use super::{put_off, until};
+use crate::context::TaskContext;
+use crate::error::Error;
+
+/// Waits until the job with this number has ended.
+///
+/// # Errors
+/// The content could not be replaced and is unchanged, or the owner is offline.
+pub async fn ended(tasks: &TaskContext, id: VolumeId, number: u64) -> Result<(), Error> {
+    until(tasks, |view| {
+        let Some(volume) = view.volume(id).filter(|volume| volume.stage() != Stage::Deleting) else {
+            return Some(Err(Error::Refused("the instance or storage volume was deleted meanwhile".into())));
+        };
+        if volume.job().is_some_and(|job| job.number == number) {
+            return put_off(view, id).map(Err);
+        }
+        let failed =
+            |why| Error::Refused(format!("Failed replacing the content of {volume}, which stays as it was: {why}"));
+        Some(volume.job_failure(number).map(failed).map_or(Ok(()), Err))
+    })
+    .await
+}
+
+/// Like [`ended`], for a refresh whose content `delivery` brings from outside the cluster.
+///
+/// # Errors
+/// Also if the delivery fails.
+pub async fn received(
+    tasks: &TaskContext,
+    id: VolumeId,
+    number: u64,
+    delivery: impl Future<Output = Result<(), PortError>>,
+) -> Result<(), Error> {
+    let delivered = delivery.await;
+    // Even after a failure, no other job can start until the owner has reported this one.
+    let ended = ended(tasks, id, number).await;
+    delivered?;
+    ended
+}

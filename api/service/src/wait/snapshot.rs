@@ -1,0 +1,45 @@
+//! Waits until the owner of a volume has taken or removed a snapshot.
+
+use basalt_model::snapshot::Stage;
+use basalt_model::{SnapshotId, VolumeId};
+
+use super::{lost_owner, put_off, until};
+use crate::context::TaskContext;
+use crate::error::Error;
+
+/// Waits until a snapshot is taken. Removes its record if that fails.
+///
+/// # Errors
+/// The owner could not take the snapshot, or is offline.
+pub async fn taken(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    let mut delete = None;
+    let outcome = until(tasks, |view| match view.snapshot((volume, id)).map(|snapshot| &snapshot.stage) {
+        Some(Stage::Ready | Stage::Former) => Some(Ok(())),
+        Some(Stage::Pending | Stage::Receiving) => lost_owner(view, volume).map(Err),
+        Some(Stage::Failed { reason }) => {
+            delete = view.volume(volume).map(|volume| volume.delete_snapshot(id));
+            Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
+        }
+        Some(Stage::Deleting) | None => Some(Err(Error::Refused("the snapshot was deleted meanwhile".into()))),
+    })
+    .await;
+    // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
+    if let Some(delete) = delete
+        && let Err(error) = tasks.propose(delete).await
+    {
+        tracing::warn!(snapshot = %id, %error, "cannot delete the record of a failed snapshot");
+    }
+    outcome
+}
+
+/// Waits until a snapshot is removed.
+///
+/// # Errors
+/// The owner is offline.
+pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    until(tasks, |view| match view.snapshot((volume, id)) {
+        Some(_) => put_off(view, volume).map(Err),
+        None => Some(Ok(())),
+    })
+    .await
+}

@@ -1,0 +1,145 @@
+//! Executes the planner's steps in the pool of a volume. Each can be repeated.
+
+use basalt_driver::State;
+use basalt_model::instance::Instance;
+use basalt_model::volume::{Content, CopyOf, Record, Stage, Volume, Work};
+use basalt_model::{ClusterState, PoolName, SnapshotId, Timestamp, VolumeId, snapshot};
+use basalt_pools::layout;
+use basalt_step::StepError;
+use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::volume::{Source, bring, standby};
+
+use super::plan::{MISSING, SnapshotRequest};
+use crate::Context;
+
+/// Seconds by which the clocks of two members may differ.
+const CLOCK_SKEW: u64 = 600;
+
+fn pool(volume: Volume<'_>) -> Result<PoolName, StepError> {
+    Ok(volume.pool_name().ok_or("the instance has no root disk")?)
+}
+
+pub(crate) fn store(ctx: &Context, volume: Volume<'_>) -> Result<Store, StepError> {
+    Ok(ctx.pools.get(&pool(volume)?)?)
+}
+
+/// Takes a snapshot. The caller must hold the volume's lock.
+pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
+    Ok(store(ctx, volume)?.snapshots.take(volume.id, id).await?)
+}
+
+/// Returns the size of a snapshot in bytes, or 0 if it is unknown. That of a backup is never shown.
+pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, (volume, id): (VolumeId, SnapshotId)) -> u64 {
+    let shown = state.volume(volume).filter(|_| !state.backups.contains_key(&(volume, id)));
+    let Some(Ok(store)) = shown.map(|volume| store(ctx, volume)) else { return 0 };
+    store.snapshots.usage(volume, id).await.unwrap_or_default()
+}
+
+pub(crate) async fn remove_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
+    let _held = standby::lock_without(&ctx.pools, volume.id, id).await;
+    Ok(store(ctx, volume)?.snapshots.remove(volume.id, id).await?)
+}
+
+/// Leaves expired snapshots that are being sent to a standby copy for a later pass. Nobody waits for their removal, and the
+/// copy would have to begin again.
+pub(crate) fn defer_removals(ctx: &Context, state: &ClusterState, volume: VolumeId, all: &mut Vec<SnapshotRequest>) {
+    // The leader has found them expired, by its own clock.
+    let now = ctx.clock.now().plus_secs(CLOCK_SKEW);
+    let has_expired = |id| {
+        state
+            .snapshot((volume, id))
+            .is_some_and(|found| found.expires_at != Timestamp::NEVER && found.expires_at <= now)
+    };
+    all.retain(|request| match *request {
+        SnapshotRequest::Remove(id) => !has_expired(id) || !standby::is_sent(&ctx.pools, id),
+        SnapshotRequest::Take(_) => true,
+    });
+}
+
+/// Returns the users of a volume whose guests run, or are paused.
+pub(crate) async fn running<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec<&'a Instance>, StepError> {
+    let mut running = Vec::new();
+    for user in volume.users() {
+        let Some(driver) = ctx.drivers.of(user) else { continue };
+        if driver.inspect(user.id).await?.is_some_and(|guest| guest.state != State::Stopped) {
+            running.push(user);
+        }
+    }
+    Ok(running)
+}
+
+/// Replaces the content of a volume, as the job with this number requests.
+pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
+    let store = store(ctx, volume)?;
+    // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
+    let _held = ctx.pools.lock(volume.id).write().await;
+    // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
+    let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+    let job = fresh.volume(volume.id).filter(|now| now.owner() == volume.owner()).and_then(Volume::job);
+    let job = job.filter(|job| job.number == number).ok_or(StepError::Overtaken)?;
+    if let Some(user) = running(ctx, volume).await?.first() {
+        return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
+    }
+    match job.work {
+        Work::Restore(snapshot) => restore(&store, volume, snapshot).await,
+        Work::Receive | Work::Refresh(_) if is_refreshed(&store, volume).await? => Ok(()),
+        Work::Receive => ctx.incoming_volumes.refresh(&store, &in_place(&store, volume).await?, number).await,
+        Work::Refresh(source) => copy(ctx, volume, &source, &in_place(&store, volume).await?).await,
+    }
+}
+
+async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
+    store.snapshots.restore(volume.id, snapshot).await?;
+    // A disk has the size of the snapshot now. An instance gets that configuration back too, but a custom volume does not.
+    if let Record::Custom(custom) = volume.record
+        && custom.content == Content::Block
+    {
+        store.volumes.resize(volume.id, custom.size(), layout::volume_accounting(custom)).await?;
+    }
+    Ok(())
+}
+
+/// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
+async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepError> {
+    let present = store.snapshots.list(volume.id).await?;
+    let snapshots = volume.state.snapshots_of_any(volume.id);
+    let mut incoming = snapshots.filter(|found| found.stage == snapshot::Stage::Receiving).peekable();
+    Ok(incoming.peek().is_some() && incoming.all(|found| present.contains(&found.id)))
+}
+
+/// Describes an existing volume as the target of a refresh.
+async fn in_place(store: &Store, volume: Volume<'_>) -> Result<NewVolume, StepError> {
+    Ok(match volume.record {
+        Record::Custom(custom) => layout::custom_volume(store, custom),
+        Record::Root(instance) => {
+            // After a failed rebuild, it has an earlier epoch than its instance.
+            let epoch = store.volumes.find(volume.id).await?.ok_or(MISSING)?.epoch;
+            layout::root_volume(volume.state, instance, epoch, &layout::root(volume.state, instance)?)
+        }
+    })
+}
+
+/// Creates a volume as a copy, or refreshes it if that is its job. The caller must hold the volume's lock.
+pub(crate) async fn copy(ctx: &Context, volume: Volume<'_>, of: &CopyOf, to: &NewVolume) -> Result<(), StepError> {
+    let gone = "the source of the copy no longer exists";
+    let from = volume.state.volume(of.source).ok_or(gone)?;
+    let (node, epoch) = from.owner().ok_or(gone)?;
+    let selection = Selection { point: of.point.map_or(Point::Now, Point::Snapshot), snapshots: of.snapshots.clone() };
+    let source = Source { node, pool: pool(from)?, volume: from.id, epoch, selection, runs: false };
+    let refresh = volume.job().is_some();
+    tracing::info!(source = %from, copy = %volume, owner = %node, refresh, "copying");
+    let (store, pool) = (store(ctx, volume)?, pool(volume)?);
+    let (transfers, progress) = (ctx.transfers(), Progress::new());
+    tokio::select! {
+        copied = bring(&transfers, &source, (&store, &pool), to, refresh, &progress) => copied.map(drop),
+        () = deleted(ctx, volume.id) => Err(StepError::Overtaken),
+    }
+}
+
+/// Waits until the deletion of a volume is requested.
+async fn deleted(ctx: &Context, id: VolumeId) {
+    let mut view = ctx.cluster.view();
+    while view.volume(id).is_some_and(|volume| volume.stage() != Stage::Deleting) {
+        view = ctx.cluster.changed_since(view.version).await;
+    }
+}

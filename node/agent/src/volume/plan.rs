@@ -1,0 +1,107 @@
+//! Planner of one volume: compares its record with what its pool has, and returns the next steps. Pure.
+//!
+//! **Invariants.** Every step can be repeated after a crash, and is reported only after it is done. A volume that was created
+//! once is never created again: it may be on a disk that is missing now.
+
+use basalt_model::snapshot::Stage;
+use basalt_model::volume::Job;
+use basalt_model::{ClusterState, Epoch, SnapshotId, VolumeId};
+
+/// Why a volume that was created cannot be used.
+pub(crate) const MISSING: &str = "its volume is missing from the storage pool";
+
+/// Desired state of a volume that this member owns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Desired<'a> {
+    pub(crate) epoch: Epoch,
+    /// An earlier epoch that is valid too, after a failed rebuild.
+    pub(crate) kept: Option<Epoch>,
+    /// Whether its creation has been reported.
+    pub(crate) is_created: bool,
+    /// Whether its creation replaces a volume of an earlier epoch.
+    pub(crate) replaces: bool,
+    pub(crate) job: Option<&'a Job>,
+    pub(crate) snapshots: &'a [SnapshotRequest],
+}
+
+/// Requested operation on a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotRequest {
+    Take(SnapshotId),
+    Remove(SnapshotId),
+}
+
+/// Volume found in a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FoundVolume {
+    pub epoch: Epoch,
+    /// False for a volume that a crash left incomplete.
+    pub complete: bool,
+}
+
+/// One idempotent change of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VolumeStep {
+    /// Creates the volume from its origin.
+    Create,
+    TakeSnapshot(SnapshotId),
+    /// Runs the job with this number. No guest may use the volume meanwhile.
+    RunJob(u64),
+    RemoveSnapshot(SnapshotId),
+}
+
+/// What a volume needs next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// The pool has a later epoch than the view: nothing may be changed.
+    Stale,
+    /// Requests fail for this reason.
+    Unusable(&'static str),
+    /// These steps precede all other work.
+    First(Vec<VolumeStep>),
+    /// The volume can be used. These steps follow all other work, so that their failure blocks nothing.
+    Last(Vec<VolumeStep>),
+}
+
+/// Returns the snapshots that the task of a volume must take or remove, those of its backups included.
+pub fn requests(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotRequest> {
+    let snapshots = state.snapshots_of_any(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
+    let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
+    let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
+        // The task of the instance takes all snapshots of a group.
+        Stage::Pending => state.group_root((volume, id)).is_none().then_some(SnapshotRequest::Take(id)),
+        Stage::Deleting => Some(SnapshotRequest::Remove(id)),
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => None,
+    });
+    requests.collect()
+}
+
+pub(crate) fn plan(desired: &Desired<'_>, found: Option<FoundVolume>) -> Plan {
+    match found.filter(|found| found.complete).map(|found| found.epoch) {
+        Some(epoch) if epoch > desired.epoch => Plan::Stale,
+        Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept => maintain(desired),
+        Some(_) if desired.is_created || !desired.replaces => {
+            Plan::Unusable("its volume on this member is from an earlier placement")
+        }
+        // An interrupted restore may have left the volume incomplete: restore again.
+        None if found.is_some() && desired.job.and_then(Job::restores).is_some() => maintain(desired),
+        None if desired.is_created => Plan::Unusable(MISSING),
+        Some(_) | None => Plan::First(vec![VolumeStep::Create]),
+    }
+}
+
+/// Snapshots are taken before a job, which was requested after them.
+fn maintain(desired: &Desired<'_>) -> Plan {
+    let (mut take, mut remove) = (Vec::new(), Vec::new());
+    for request in desired.snapshots {
+        match *request {
+            SnapshotRequest::Take(id) => take.push(VolumeStep::TakeSnapshot(id)),
+            SnapshotRequest::Remove(id) => remove.push(VolumeStep::RemoveSnapshot(id)),
+        }
+    }
+    match desired.job {
+        _ if !take.is_empty() => Plan::First(take),
+        Some(job) => Plan::First(vec![VolumeStep::RunJob(job.number)]),
+        None => Plan::Last(remove),
+    }
+}

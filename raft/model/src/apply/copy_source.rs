@@ -1,0 +1,21 @@
+//! Protects the source of an unfinished copy or refresh.
+
+use super::Outcome;
+use crate::volume::{CopyOf, Volume};
+use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
+
+/// Refuses changes that would remove data that a copy still needs: of the whole volume, or of one snapshot.
+pub(super) fn not_a_source(state: &ClusterState, id: impl Into<VolumeId>, snapshot: Option<SnapshotId>) -> Outcome {
+    let id = id.into();
+    let roots = state.copies.iter().filter(|(_, source)| VolumeId::from(**source) == id).filter_map(|(target, _)| {
+        let target = state.instances.get(target)?;
+        Some((Volume::root(state, target), CopyOf::from(target.copied()?)))
+    });
+    let custom = state.copies_of(id).map(|(target, copy)| (Volume::custom(state, target), copy.clone()));
+    match roots.chain(custom).find(|(_, copy)| snapshot.is_none_or(|snapshot| copy.reads(snapshot))) {
+        Some((target, _)) => {
+            Err(Rejected::Busy(format!("it is being copied to {target}: wait until that is done, or delete the copy")))
+        }
+        None => Ok(()),
+    }
+}

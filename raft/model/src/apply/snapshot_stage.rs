@@ -1,0 +1,117 @@
+//! The life cycle of snapshots, which is the same for root volumes and custom volumes.
+
+use std::collections::BTreeSet;
+
+use super::backup::{self, Key};
+use super::lookup::add_tombstone;
+use super::{Outcome, exists, not_found};
+use crate::snapshot::{AnySnapshot, Stage};
+use crate::{ClusterState, InstanceId, Rejected, SnapshotId, SnapshotName, VolumeId, volume};
+
+pub(super) fn free_name(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
+    if state.snapshots_of_any(volume).any(|snapshot| snapshot.holds_name() && snapshot.name == *name) {
+        Err(exists("snapshot", name))
+    } else {
+        Ok(())
+    }
+}
+
+/// Records the owner's result for a requested snapshot or backup. One that was marked for deletion meanwhile stays marked.
+pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
+    if !backup::settle(state, key, &stage)
+        && let Some(snapshot) = state.snapshot_mut(key).filter(|snapshot| snapshot.stage == Stage::Pending)
+    {
+        (snapshot.stage, snapshot.size) = (stage, size);
+    }
+}
+
+/// Marks a snapshot for deletion by its owner.
+pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
+    let (volume, id) = key;
+    super::copy_source::not_a_source(state, volume, Some(id))?;
+    if let Some(mover) = state.moving_with(volume) {
+        return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", mover.name)));
+    }
+    let restored = state.volume(volume).and_then(|volume| volume.job()?.restores());
+    let snapshot = state.snapshot_mut(key).ok_or_else(|| not_found("snapshot", id))?;
+    if restored == Some(id) {
+        return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
+    }
+    if snapshot.stage == Stage::Receiving {
+        return Err(Rejected::Busy(format!("snapshot {} is still being copied", snapshot.name)));
+    }
+    snapshot.stage = Stage::Deleting;
+    Ok(())
+}
+
+/// Drops the record of a snapshot or backup that its owner has deleted.
+pub(super) fn forget(state: &mut ClusterState, key: Key) {
+    if !backup::forget(state, key) && state.snapshot(key).is_some_and(|snapshot| snapshot.stage == Stage::Deleting) {
+        remove(state, key);
+    }
+}
+
+fn remove(state: &mut ClusterState, (volume, id): Key) {
+    if !state.snapshots.remove(&(InstanceId(volume.0), id)) {
+        state.volume_snapshots.remove(&(volume, id));
+    }
+    add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, id);
+}
+
+/// Gives each snapshot of a volume the stage that `next` returns, oldest first. `None` drops its record.
+pub(super) fn advance(state: &mut ClusterState, volume: VolumeId, next: impl Fn(SnapshotId, Stage) -> Option<Stage>) {
+    let changed = state.snapshots_of_any(volume).filter_map(|snapshot| {
+        let next = next(snapshot.id, snapshot.stage.clone());
+        (next.as_ref() != Some(&snapshot.stage)).then_some(((volume, snapshot.id), next))
+    });
+    for (key, next) in changed.collect::<Vec<_>>() {
+        match state.snapshot_mut(key).zip(next) {
+            Some((snapshot, next)) => snapshot.stage = next,
+            None => remove(state, key),
+        }
+    }
+}
+
+/// Settles the snapshots that new content of a volume was to bring or to make obsolete.
+pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
+    advance(state, volume, |_, stage| match stage {
+        Stage::Receiving => has_succeeded.then_some(Stage::Ready),
+        Stage::Former => Some(if has_succeeded { Stage::Deleting } else { Stage::Ready }),
+        Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting => Some(stage),
+    });
+}
+
+/// Drops the snapshots that a failover has lost: the standby copy has only those that are `kept`.
+pub(super) fn forget_lost(state: &mut ClusterState, volume: VolumeId, kept: &BTreeSet<SnapshotId>) {
+    advance(state, volume, |id, stage| (stage != Stage::Ready || kept.contains(&id)).then_some(stage));
+}
+
+/// Describes the invariants of snapshots that the state violates.
+pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    let mut names = BTreeSet::new();
+    for snapshot in state.all_snapshots() {
+        let name = &snapshot.name;
+        let is_found = state.snapshot((snapshot.volume, snapshot.id)).is_some_and(|at| std::ptr::addr_eq(at, snapshot));
+        if !is_found || state.snapshot_tombstones.contains_key(&snapshot.id) {
+            broken.push(format!("snapshot {name} is stored under another id, or has a tombstone"));
+        }
+        let Some(volume) = state.volume(snapshot.volume) else {
+            broken.push(format!("snapshot {name} is of a volume that does not exist"));
+            continue;
+        };
+        if snapshot.holds_name() && !names.insert((volume.id, name)) {
+            broken.push(format!("two snapshots of {volume} are called {name}"));
+        }
+        let is_complete =
+            volume.stage() == volume::Stage::Ready && volume.job().is_none_or(|job| job.restores().is_some());
+        if is_complete && matches!(snapshot.stage, Stage::Receiving | Stage::Former) {
+            broken.push(format!("snapshot {name} waits for new content, but {volume} expects none"));
+        }
+    }
+    for volume in state.ready_volumes() {
+        let restored = volume.job().and_then(|job| job.restores());
+        if restored.is_some_and(|id| !state.snapshot((volume.id, id)).is_some_and(AnySnapshot::is_ready)) {
+            broken.push(format!("{volume} is being restored from a snapshot that is not ready"));
+        }
+    }
+}

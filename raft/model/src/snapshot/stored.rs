@@ -1,0 +1,62 @@
+//! The released encodings of snapshots, in the state, in commands and in recovery records.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{Snapshot, Stage, VolumeSpec};
+use crate::instance::{Config, Spec};
+use crate::{SnapshotId, SnapshotName, Timestamp, VolumeId};
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Snapshot::<Spec>")]
+struct OfRoot {
+    id: SnapshotId,
+    #[serde(rename = "instance")]
+    volume: VolumeId,
+    name: SnapshotName,
+    created_at: Timestamp,
+    expires_at: Timestamp,
+    spec: Spec,
+    stage: Stage,
+    size: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OfCustom {
+    id: SnapshotId,
+    volume: VolumeId,
+    name: SnapshotName,
+    description: String,
+    config: Config,
+    created_at: Timestamp,
+    expires_at: Timestamp,
+    stage: Stage,
+    size: u64,
+}
+
+impl Serialize for Snapshot<Spec> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        OfRoot::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Snapshot<Spec> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        OfRoot::deserialize(deserializer)
+    }
+}
+
+impl Serialize for Snapshot<VolumeSpec> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Snapshot { id, volume, name, created_at, expires_at, stage, size, spec } = self.clone();
+        let VolumeSpec { description, config } = spec;
+        OfCustom { id, volume, name, description, config, created_at, expires_at, stage, size }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Snapshot<VolumeSpec> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let OfCustom { id, volume, name, description, config, created_at, expires_at, stage, size } =
+            OfCustom::deserialize(deserializer)?;
+        Ok(Snapshot { id, volume, name, created_at, expires_at, stage, size, spec: VolumeSpec { description, config } })
+    }
+}

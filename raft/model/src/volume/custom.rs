@@ -1,0 +1,133 @@
+//! Storage volumes that users create: file systems, disks and ISO images, which any number of instances can have as
+//! devices, and which stay when those are deleted.
+//!
+//! ```text
+//!  user Create -> Pending -owner-> Ready --user Delete--> Deleting -owner--> gone
+//!                    |                                      ^
+//!                    +--owner--> Failed ----user Delete-----+
+//!
+//!  user Begin --> JobRecord { number: 3, work: Some(..) } -owner--> JobRecord { number: 3, work: None, failed }
+//! ```
+//! The user requests a change; the owner executes it and reports it under the volume's epoch. A volume never changes
+//! its pool, and changes its owner only along with an instance: see `attached_move`. Any other move is a copy that replaces its
+//! source once it is ready. On disk a volume is named by its id, so a rename changes only records.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Content, CopyOf, JobRecord, Stage, Work};
+use crate::instance::Config;
+use crate::keys::volume;
+use crate::level::LEVEL_9;
+use crate::{Epoch, Generation, NodeId, PoolName, ProjectName, Timestamp, VolumeId, VolumeName};
+
+/// Size of a disk whose user does not say any, in bytes.
+pub const DISK_SIZE: u64 = 10 << 30;
+
+/// Collection below `/1.0` that has all volumes.
+pub(crate) const COLLECTION: &str = "storage-pools";
+
+/// The record of a custom volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CustomVolume {
+    pub id: VolumeId,
+    pub pool: PoolName,
+    /// A project that has volumes of its own.
+    pub project: ProjectName,
+    /// Unique in the pool and project on this member: other members may have a volume of the same name.
+    pub name: VolumeName,
+    /// The only member that may change the data, chosen by the proposer.
+    #[serde(rename = "home")]
+    pub owner: NodeId,
+    /// Stamped on the data, and part of every report.
+    pub epoch: Epoch,
+    pub content: Content,
+    pub origin: Origin,
+    pub description: String,
+    /// Keys of [`crate::keys::volume`].
+    pub config: Config,
+    pub created_at: Timestamp,
+    /// Counter of user edits to the name, the description and the configuration.
+    pub generation: Generation,
+    pub stage: Stage,
+    #[serde(default)]
+    pub job: JobRecord,
+}
+
+impl CustomVolume {
+    /// Whether instances can use the volume.
+    pub fn is_ready(&self) -> bool {
+        self.stage == Stage::Ready
+    }
+
+    /// Whether users see the volume, and its name is taken.
+    pub fn holds_name(&self) -> bool {
+        match self.stage {
+            Stage::Pending | Stage::Ready | Stage::Failed { .. } => true,
+            Stage::Deleting => false,
+        }
+    }
+
+    /// Returns the size in bytes that the user has chosen, or the default one. A file system may have none.
+    pub fn size(&self) -> Option<u64> {
+        size(self.content, &self.config)
+    }
+
+    /// Returns the source that the owner is currently copying from.
+    pub fn copies(&self) -> Option<&CopyOf> {
+        match (&self.stage, &self.origin, &self.job.work) {
+            (Stage::Pending, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
+            (Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting, _, _) => None,
+        }
+    }
+
+    /// Whether it will replace another volume, which remains in use until this one is complete.
+    pub fn is_successor(&self) -> bool {
+        self.copies().is_some_and(|copy| copy.moves)
+    }
+
+    /// Returns the URL of the volume.
+    pub fn url(&self) -> String {
+        format!("/1.0/{COLLECTION}/{}{}", self.path(), self.project.suffix())
+    }
+
+    /// Returns the end of the volume's URL, below the storage pools.
+    pub(crate) fn path(&self) -> String {
+        format!("{}/volumes/custom/{}", self.pool, self.name.in_url())
+    }
+}
+
+/// Initial content of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    Empty,
+    Copy(Box<CopyOf>),
+    /// Another program or server sends the content, once: if it is lost on the way, the volume has failed.
+    External,
+    /// Its owner found it complete while it was unknown to the cluster.
+    Recovered,
+    /// Level 9: its owner was lost while it had an instance with this disk, and another member has since taken over.
+    Abandoned,
+}
+
+impl Origin {
+    /// Returns the lowest feature level at which all members know such an origin.
+    pub(crate) fn since(&self) -> u32 {
+        match self {
+            Origin::Empty | Origin::Copy(_) | Origin::External | Origin::Recovered | Origin::Abandoned => LEVEL_9,
+        }
+    }
+
+    /// Whether the owner has the complete volume before the cluster knows about it.
+    pub(crate) fn is_found(&self) -> bool {
+        matches!(self, Origin::Recovered | Origin::Abandoned)
+    }
+}
+
+/// Returns the size in bytes of a volume with this configuration. As with stock servers, 0 is none.
+pub(crate) fn size(content: Content, config: &Config) -> Option<u64> {
+    let default = match content {
+        Content::Files | Content::Iso => None,
+        Content::Block => Some(DISK_SIZE),
+    };
+    volume::SIZE.of(config).filter(|size| *size > 0).or(default)
+}
