@@ -135,7 +135,7 @@ impl ClusterState {
         let mixed = pool.map(|pool| {
             format!("standby copies of files in dir pool {pool} are not from one moment: use a zfs or btrfs pool")
         });
-        let local = self.bound_device(&instance.project, &instance.spec);
+        let local = self.bound_devices(&instance.project, &instance.spec).into_iter();
         let local = local.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
         mixed.into_iter().chain(local).collect()
     }

@@ -133,6 +133,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 let begun = client.back_up(&backup_target, &source(&name)).await?;
                 context.follow(&client, &begun, "Backing up").await?;
                 context.say(format!("Backed up {name}"))?;
+                // They do not name their instance.
+                context.print_warnings();
             }
             Ok(())
         }
@@ -142,6 +144,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let all = client.stored_backups(&backup_target).await?;
             let names = Names::of(&all);
             let found = names.newest(&name, client.project())?;
+            if found.project != client.project() {
+                let (from, to) = (&found.project, client.project());
+                output::note(format!(
+                    "Warning: restoring a backup of project {from} into project {to}; --project selects another"
+                ));
+            }
             let wanted =
                 RestorePost { instance_only, name: new_name.unwrap_or_default(), pool: storage.unwrap_or_default() };
             let (id, old_name) = part(found, volume.as_deref())?;

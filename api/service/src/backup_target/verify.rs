@@ -178,6 +178,7 @@ fn bare(index: &Index) -> Index {
         instance::BACKUPS_TARGET.name(),
         instance::BOOT_AUTORESTART.name(),
         instance::BOOT_AUTOSTART.name(),
+        instance::REPLICATION_FAILOVER.name(),
         instance::REPLICATION_TARGETS.name(),
         instance::SECURITY_PROTECTION_DELETE.name(),
         instance::SNAPSHOTS_SCHEDULE.name(),

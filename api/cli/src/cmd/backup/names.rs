@@ -41,7 +41,15 @@ impl<'a> Names<'a> {
 
     /// Returns the backup with this name, or else the newest one of what has the name.
     pub(super) fn newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        choose(self.all.iter().filter(|backup| is_of(backup, name) || is_called(backup, name)), name, project)
+        let mut named = self.all.iter().filter(|backup| is_of(backup, name) || is_called(backup, name)).peekable();
+        let holds =
+            |backup: &&StoredBackup| backup.volumes.iter().any(|one| format!("{}/{}", one.pool, one.name) == name);
+        if named.peek().is_none()
+            && let Some(StoredBackup { name: instance, .. }) = self.all.iter().rfind(holds)
+        {
+            bail!("{name} is in the backups of instance {instance}: restore it with `{instance} --volume {name}`");
+        }
+        choose(named, name, project)
     }
 
     /// Returns the backup with this name.
