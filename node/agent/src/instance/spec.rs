@@ -90,7 +90,8 @@ pub(crate) async fn build(
     let guest = match own {
         Own::Container(chosen) => {
             let container = container::build(ctx, instance, &config, chosen).await?;
-            limits.disks = disk_limits::by_disk(view, instance, &container.root.path, &disks)?;
+            limits.disks =
+                disk_limits::by_disk(view, instance, &container.root.path, &disks, disk_limits::can_throttle())?;
             if !container.privileged {
                 missing.extend(shift::take_refused(&mut disks));
             }

@@ -11,9 +11,15 @@ use basalt_model::device::{self, Device, DiskLimits};
 use basalt_model::instance::Instance;
 use basalt_model::keys::OptionalKey;
 use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
+use basalt_model::keys::project::RESTRICTED_DEVICES_DISK_LIMIT;
 use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, PoolName};
 use basalt_step::StepError;
+
+/// Whether the host has only cgroup v2, which I/O limits require.
+pub(super) fn can_throttle() -> bool {
+    Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+}
 
 /// Returns the limits by disk of the host. `root` is its root directory, and `disks` are those it gets.
 ///
@@ -24,6 +30,7 @@ pub(super) fn by_disk(
     instance: &Instance,
     root: &Path,
     disks: &[Disk],
+    can_throttle: bool,
 ) -> Result<BTreeMap<(u32, u32), DiskLimits>, StepError> {
     let mut found: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
     for (name, properties) in view.expanded_devices(&instance.project, &instance.spec) {
@@ -35,6 +42,14 @@ pub(super) fn by_disk(
         let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
         // The kernel does not know for whom ZFS reads and writes. Users are warned when they set the limit.
         if pool.is_some_and(|pool| pool.kind == PoolKind::Zfs) {
+            continue;
+        }
+        // Earlier releases ignored these limits, and the container must still start. A project's ceiling is never ignored.
+        let has_ceiling = view
+            .projects
+            .get(&instance.project)
+            .is_some_and(|project| project.config.contains_key(RESTRICTED_DEVICES_DISK_LIMIT.name()));
+        if !can_throttle && !has_ceiling && pool.is_some_and(|pool| pool.kind == PoolKind::Btrfs) {
             continue;
         }
         let is_root = parsed.is_some_and(|device| device.root().is_some());
@@ -109,7 +124,7 @@ mod tests {
         };
         let asked = |kind, source: &str| {
             let (state, instance) = state(kind, source);
-            by_disk(&state, &instance, Path::new("/proc"), &[disk(source)])
+            by_disk(&state, &instance, Path::new("/proc"), &[disk(source)], true)
         };
         let refused = |device: &str| {
             let why = "limits.read: its file system (proc) is not on a disk of its own";
@@ -119,6 +134,8 @@ mod tests {
         assert_eq!(asked(PoolKind::Dir, "/no/such"), refused("disk"));
         assert_eq!(asked(PoolKind::Btrfs, "/no/such"), refused("disk"));
         assert_eq!(asked(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
+        let (state, instance) = state(PoolKind::Btrfs, "/no/such");
+        assert_eq!(by_disk(&state, &instance, Path::new("/proc"), &[], false), Ok(BTreeMap::new()));
     }
 
     #[test]
