@@ -2,7 +2,7 @@
 
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,7 +21,9 @@ pub(super) struct LocalFile {
 
 impl LocalFile {
     pub(super) fn beside(target: &Path) -> io::Result<Self> {
-        let file = NamedTempFile::with_prefix_in(".basalt-", target.parent().unwrap_or(target))?;
+        let file = NamedTempFile::with_prefix_in(".basalt-", target.parent().unwrap_or(target))
+            // An existing file may be writable although its directory is not.
+            .or_else(|error| if target.is_file() { NamedTempFile::new() } else { Err(error) })?;
         Ok(Self { file, length: 0 })
     }
 
@@ -54,8 +56,10 @@ impl LocalFile {
             let _ = fchown(file, Some(old.uid()), Some(old.gid()));
             file.sync_all()?;
         }
-        self.file.persist(target)?;
-        Ok(())
+        let Err(mut failed) = self.file.persist(target) else { return Ok(()) };
+        // The target is a mount point, or its directory cannot be changed.
+        let in_place = fs::File::options().write(true).truncate(true).custom_flags(nix::libc::O_NOFOLLOW).open(target);
+        io::copy(&mut failed.file, &mut in_place.map_err(|_| failed.error)?).map(drop)
     }
 }
 
