@@ -395,7 +395,23 @@ fn a_writing_container_is_saved_with_its_volume() {
     run(node, &format!("storage volume import default {dir}/db.data.data.tar imported"));
     consistent(node, "imported", "imported");
     run(node, "stop --force db");
-    assert!(consistent(node, "db", "data") > saved, "the original has continued");
+    let last = consistent(node, "db", "data");
+    assert!(last > saved, "the original has continued");
+
+    run(node, "snapshot rename db s1 good");
+    run(node, "copy db twin");
+    assert!(stderr(node, "snapshot restore twin good --with-volumes", false).contains("has no snapshot"));
+    run(node, "snapshot delete twin good --with-volumes");
+    assert!(stderr(node, "snapshot restore db good", true).contains("default/data was not restored: --with-volumes"));
+    assert_eq!(records(node, "storage volume file pull default data/log -"), last);
+    run(node, "start db");
+    assert!(stderr(node, "snapshot restore db s0 --with-volumes", false).contains("has no snapshot"));
+    run(node, "exec db -- rm /srv/log /root/log");
+    assert!(stderr(node, "snapshot restore db good --with-volumes", true).contains("default/cache was not restored"));
+    assert_eq!(consistent(node, "db", "data"), consistent(node, "then", "then"));
+    run(node, "exec db -- true");
+    run(node, "snapshot delete db good --with-volumes");
+    assert_eq!(run(node, "storage volume snapshot list default data --format csv").trim(), "");
 
     let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
     let other = Testbed::cluster(&Options { arguments, ..Options::fake(1) }).unwrap();

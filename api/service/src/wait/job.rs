@@ -11,7 +11,7 @@ use crate::error::Error;
 /// Waits until the job with this number has ended.
 ///
 /// # Errors
-/// The content could not be replaced and is unchanged, or the owner is offline.
+/// The content could not be replaced, or the owner is offline.
 pub async fn ended(tasks: &TaskContext, id: VolumeId, number: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(volume) = view.volume(id).filter(|volume| volume.stage() != Stage::Deleting) else {
@@ -20,8 +20,9 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, number: u64) -> Result<(),
         if volume.job().is_some_and(|job| job.number == number) {
             return put_off(view, id).map(Err);
         }
-        let failed =
-            |why| Error::Refused(format!("Failed replacing the content of {volume}, which stays as it was: {why}"));
+        // A custom disk is resized after its restore, and that can fail too.
+        let kept = if volume.instance().is_some() { ", which stays as it was" } else { "" };
+        let failed = |why| Error::Refused(format!("Failed replacing the content of {volume}{kept}: {why}"));
         Some(volume.job_failure(number).map(failed).map_or(Ok(()), Err))
     })
     .await

@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
 use basalt_types::instance::Instance;
 use basalt_types::volume::{Snapshot, Volume};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::cmd::state;
 use crate::context::Context;
@@ -16,10 +18,15 @@ struct Attached {
     /// `POOL/VOLUME`.
     name: String,
     path: Path,
-    /// Whether it has a snapshot of the same name and time.
-    is_saved: bool,
+    /// Its snapshot from the same moment. Either may have been renamed.
+    snapshot: Option<String>,
+    other_users: Vec<Instance>,
     /// Whether all its devices have `backup=false`.
     is_excluded: bool,
+}
+
+fn is_false(value: &str) -> bool {
+    matches!(value.to_lowercase().as_str(), "false" | "no" | "off" | "0")
 }
 
 /// Returns the volumes of a snapshot that still exist.
@@ -29,24 +36,25 @@ async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Ve
     for device in root.expanded_devices.values() {
         let (Some(pool), Some(source)) = (device.get("pool"), device.get("source")) else { continue };
         let volume = source.split_once('/').map_or(source.as_str(), |(volume, _)| volume);
-        let is_false = |value: &String| matches!(value.to_lowercase().as_str(), "false" | "no" | "off" | "0");
-        *volumes.entry((pool, volume)).or_insert(true) &= device.get("backup").is_some_and(is_false);
+
+        *volumes.entry((pool, volume)).or_insert(true) &= device.get("backup").is_some_and(|value| is_false(value));
     }
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let mut all = Vec::new();
     for ((pool, volume), is_excluded) in volumes {
         let path = Path::volumes(pool).segment(volume).with_some("target", member);
-        let is_iso = match client.get::<Volume>(path.clone()).await {
+        let found: Volume = match client.get(path.clone()).await {
             Err(error) if error.is_not_found() => continue,
-            found => found?.content_type == "iso",
+            found => found?,
         };
-        let is_saved = match client.get::<Snapshot>(path.clone().segment("snapshots").segment(name)).await {
-            Err(error) if error.is_not_found() => false,
-            found => found?.created_at == root.created_at,
-        };
+        let other_users = other_users(client, &found, instance).await?;
+        let is_own = !is_copied(client, instance, &root.created_at, &other_users).await?;
+        let snapshots: Vec<Snapshot> = client.get(path.clone().segment("snapshots").with("recursion", "1")).await?;
+        let snapshot = snapshots.iter().find(|snapshot| is_own && snapshot.created_at == root.created_at);
+        let snapshot = snapshot.and_then(|snapshot| snapshot.name.rsplit('/').next()).map(str::to_owned);
         // An ISO image never changes.
-        if is_saved || !is_iso {
-            all.push(Attached { name: format!("{pool}/{volume}"), path, is_saved, is_excluded });
+        if snapshot.is_some() || found.content_type != "iso" {
+            all.push(Attached { name: format!("{pool}/{volume}"), path, snapshot, other_users, is_excluded });
         }
     }
     Ok(all)
@@ -67,44 +75,67 @@ pub(super) async fn restore(
         Err(_) if !with_volumes => Vec::new(),
         volumes => volumes?,
     };
-    let (restored, kept): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| with_volumes && volume.is_saved);
+    let (restored, kept): (Vec<_>, Vec<_>) =
+        volumes.iter().partition(|volume| with_volumes && volume.snapshot.is_some());
     if let Some(Attached { name: volume, .. }) = kept.iter().find(|volume| with_volumes && !volume.is_excluded) {
         bail!("storage volume {volume} has no snapshot that was taken with {instance}/{name}: omit --with-volumes");
     }
-    let stops = !restored.is_empty() && matches!(found.status.as_str(), "Running" | "Frozen");
+    // The server would refuse the following too, but only after the instance has been stopped.
     for volume in &restored {
-        check_unused(client, volume, &found).await?;
+        if let Some(user) = volume.other_users.iter().find(|user| runs(user)) {
+            bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
+        }
     }
+    let is_protected = found
+        .expanded_config
+        .get("security.protection.delete")
+        .is_some_and(|value| !value.is_empty() && !is_false(value));
+    let stops = !restored.is_empty() && runs(&found) && !is_protected;
     if stops {
         state::kill_for_now(context, client, &found).await?;
     }
     let partial = || format!("{instance} is stopped and may be partly restored: repeat the command, then start it");
-    root.await.map_err(|error| if stops { error.context(format!("{instance} is stopped")) } else { error })?;
-    for volume in &restored {
-        Box::pin(client.restore_volume(volume.path.clone(), name)).await.with_context(partial)?;
+    root.await.map_err(|error| if stops { error.context(partial()) } else { error })?;
+    for (volume, snapshot) in restored.iter().filter_map(|volume| Some((volume, volume.snapshot.as_ref()?))) {
+        Box::pin(client.restore_volume(volume.path.clone(), snapshot)).await.with_context(partial)?;
     }
     for volume in kept.iter().filter(|_| !context.is_quiet()) {
-        let hint = if volume.is_saved { ": --with-volumes restores it" } else { "" };
+        let hint = if volume.snapshot.is_some() { ": --with-volumes restores it" } else { "" };
         output::note(format!("Warning: storage volume {} was not restored{hint}", volume.name));
     }
     if stops { state::restart_killed(context, client, instance).await } else { Ok(()) }
 }
 
-/// Fails before anything is changed if the server would refuse the volume because another instance is running with it.
-async fn check_unused(client: &Client, volume: &Attached, own: &Instance) -> Result<()> {
-    let users = client.get::<Volume>(volume.path.clone()).await?.used_by;
-    for url in users.iter().filter(|url| url.starts_with("/1.0/instances/") && Path::last_name(url) != own.name) {
-        let user: Instance = client.in_project(None).get(Path::raw(url)).await?;
-        if matches!(user.status.as_str(), "Running" | "Frozen") {
-            bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
+fn runs(instance: &Instance) -> bool {
+    matches!(instance.status.as_str(), "Running" | "Frozen")
+}
+
+/// Returns the other instances that have a volume among their own devices.
+async fn other_users(client: &Client, volume: &Volume, own: &Instance) -> Result<Vec<Instance>> {
+    let mut users: Vec<Instance> = Vec::new();
+    for url in volume.used_by.iter().filter(|url| url.starts_with("/1.0/instances/")) {
+        users.push(client.in_project(None).get(Path::raw(url)).await?);
+    }
+    users.retain(|user| (&user.project, &user.name) != (&own.project, &own.name));
+    Ok(users)
+}
+
+/// Whether the snapshot of this time came with a copy or a refresh. The volume's snapshot then belongs to the original.
+async fn is_copied(client: &Client, own: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
+    let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
+    for user in users.iter().filter(|user| time(&user.created_at) < time(&own.created_at)) {
+        let snapshots = client.in_project(Some(&user.project)).snapshots(&user.name).await?;
+        if snapshots.iter().any(|snapshot| snapshot.created_at == taken_at) {
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(time(taken_at) < time(&own.created_at))
 }
 
 pub(super) async fn delete(context: &Context, client: &Client, (instance, name): (&str, &str)) -> Result<()> {
     let found = client.instance(instance).await.map_err(state::named(instance))?.value;
-    for volume in attached(client, &found, name).await?.into_iter().filter(|volume| volume.is_saved) {
+    for volume in attached(client, &found, name).await? {
+        let Some(name) = &volume.snapshot else { continue };
         let operation =
             client.start(Method::DELETE, volume.path.segment("snapshots").segment(name), None::<&()>).await?;
         context.follow(client, &operation, &format!("Deleting {}/{name}", volume.name)).await?;
