@@ -348,10 +348,10 @@ where
         Speaks::Http1 => {
             let tap = Tap::new(stream);
             let mut http = hyper::server::conn::http1::Builder::new();
+            // No `pipeline_flush`: with it, hyper copies a response into a buffer without a limit.
             http.timer(TokioTimer::new())
                 .header_read_timeout(shared.limits.header)
-                .max_buf_size(shared.limits.header_bytes.max(8192))
-                .pipeline_flush(true);
+                .max_buf_size(shared.limits.header_bytes.max(8192));
             let connection = http.serve_connection(TokioIo::new(tap.clone()), service).with_upgrades();
             let ended = {
                 let mut connection = std::pin::pin!(connection);

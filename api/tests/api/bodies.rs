@@ -1,5 +1,6 @@
 //! Malicious bodies and connections.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -53,6 +54,25 @@ async fn a_late_body_does_not_cost_the_connection() {
             assert!(read.unwrap() > 0, "{path}: the connection was closed");
         }
     }
+}
+
+#[tokio::test]
+async fn a_download_is_produced_only_as_fast_as_it_is_read() {
+    static CHUNK: [u8; 1 << 20] = [0; 1 << 20];
+    static PRODUCED: AtomicUsize = AtomicUsize::new(0);
+    let download = || async {
+        Body::from_stream(futures_util::stream::iter((0..64).map(|_| {
+            PRODUCED.fetch_add(1, Ordering::Relaxed);
+            std::io::Result::Ok(&CHUNK[..])
+        })))
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let (socket, router) = (directory.path().join("socket"), axum::Router::new().fallback(download));
+    tokio::spawn(serve_unix(UnixListener::bind(&socket).unwrap(), router, Limits::default(), CancellationToken::new()));
+    let mut stream = UnixStream::connect(&socket).await.unwrap();
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stream.read_u8().await.unwrap();
+    assert!((1..16).contains(&PRODUCED.load(Ordering::Relaxed)), "{PRODUCED:?} MiB");
 }
 
 /// Starts a separate listener with these limits.
