@@ -94,7 +94,8 @@ async fn only_changed_blocks_are_read() {
         for (number, at) in (1..).zip((0..SIZE).step_by(1 << 20)) {
             disk.write_all_at(&vec![number; 1 << 20], at).unwrap();
         }
-        assert!(back_up(&store, &repository, volume.id, 0).await >= SIZE);
+        let read = back_up(&store, &repository, volume.id, 0).await;
+        assert!((SIZE..SIZE * 3 / 2).contains(&read), "{options}: the full backup has read {read} bytes");
         for (at, change) in (1..).zip(changes) {
             change(&disk);
             let read = back_up(&store, &repository, volume.id, at).await;

@@ -9,100 +9,134 @@
 //! ```
 //! A volume is exported while it is sent to a standby copy. That may take days, and its snapshots are taken and removed
 //! meanwhile. A caller that needs the whole volume waits until the export has ended; the exporter
-//! [polls](VolumeLock::is_recalled) for such callers.
+//! [watches](VolumeLock::recalled) for such callers.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use basalt_model::VolumeId;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+use tokio::sync::{Notify, RwLock};
 
 /// The locks that somebody uses.
 #[derive(Debug, Default)]
-pub(super) struct Locks(Mutex<BTreeMap<(VolumeId, Part), Held>>);
+pub(super) struct Locks(Mutex<BTreeMap<VolumeId, Weak<Shared>>>);
 
-type Held = Weak<RwLock<()>>;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
-    Content,
-    Exports,
+#[derive(Debug, Default)]
+struct Shared {
+    content: Arc<RwLock<()>>,
+    exports: Arc<RwLock<()>>,
+    /// Signals each release, and each caller that starts to wait for exports.
+    changes: Notify,
 }
 
 impl Locks {
     pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
-        VolumeLock { content: self.part(id, Part::Content), exports: self.part(id, Part::Exports) }
-    }
-
-    fn part(&self, id: VolumeId, part: Part) -> Arc<RwLock<()>> {
         let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(held) = locks.get(&(id, part)).and_then(Weak::upgrade) {
-            return held;
+        if let Some(shared) = locks.get(&id).and_then(Weak::upgrade) {
+            return VolumeLock(shared);
         }
-        locks.retain(|_, held| held.strong_count() > 0);
-        let lock = Arc::new(RwLock::new(()));
-        locks.insert((id, part), Arc::downgrade(&lock));
-        lock
+        locks.retain(|_, shared| shared.strong_count() > 0);
+        let shared = Arc::default();
+        locks.insert(id, Arc::downgrade(&shared));
+        VolumeLock(shared)
     }
 }
 
 /// Lock of a volume: see the module's head.
 #[derive(Debug)]
-pub struct VolumeLock {
-    content: Arc<RwLock<()>>,
-    exports: Arc<RwLock<()>>,
+pub struct VolumeLock(Arc<Shared>);
+
+/// On the lock and not on the guard, as a failed or cancelled attempt may also have held a part.
+impl Drop for VolumeLock {
+    fn drop(&mut self) {
+        self.0.changes.notify_waiters();
+    }
 }
 
 /// Holds a volume lock until dropped.
 #[derive(Debug)]
-pub enum VolumeGuard {
-    Read(OwnedRwLockReadGuard<()>),
-    VolumeExporter(OwnedRwLockReadGuard<()>),
-    Snapshot(OwnedRwLockWriteGuard<()>),
-    Write(OwnedRwLockWriteGuard<()>, OwnedRwLockWriteGuard<()>),
+pub struct VolumeGuard {
+    _parts: Box<dyn Debug + Send + Sync>,
+    /// Dropped last, to signal the release.
+    _lock: VolumeLock,
 }
 
 impl VolumeLock {
-    /// Locks the volume for reading it or running the guest on it.
-    pub async fn read(self) -> VolumeGuard {
-        VolumeGuard::Read(self.content.read_owned().await)
+    fn guard(self, parts: impl Debug + Send + Sync + 'static) -> VolumeGuard {
+        VolumeGuard { _parts: Box::new(parts), _lock: self }
     }
 
-    /// Locks the volume for sending it to a standby copy.
+    /// Locks the volume for reading it or running the guest on it.
+    pub async fn read(self) -> VolumeGuard {
+        let content = self.0.content.clone().read_owned().await;
+        self.guard(content)
+    }
+
+    /// Locks the volume for a long read that ends when it is [recalled](Self::recalled), such as for a standby copy.
     pub async fn export_volume(self) -> VolumeGuard {
-        VolumeGuard::VolumeExporter(self.exports.read_owned().await)
+        let exports = self.0.exports.clone().read_owned().await;
+        self.guard(exports)
     }
 
     /// Locks the volume for taking or removing a snapshot that no export needs.
     pub async fn snapshot(self) -> VolumeGuard {
-        VolumeGuard::Snapshot(self.content.write_owned().await)
+        let content = self.0.content.clone().write_owned().await;
+        self.guard(content)
     }
 
     /// The same, if the volume is currently used only by exports. Never blocks a reader.
     pub fn try_snapshot(self) -> Option<VolumeGuard> {
-        self.content.try_write_owned().ok().map(VolumeGuard::Snapshot)
+        let content = self.0.content.clone().try_write_owned().ok()?;
+        Some(self.guard(content))
+    }
+
+    /// The same, as soon as that is the case. Readers that come later go first.
+    pub async fn snapshot_when_idle(self) -> VolumeGuard {
+        let content = self.until(|| self.0.content.clone().try_write_owned().ok()).await;
+        self.guard(content)
     }
 
     /// Locks the volume exclusively, for changing it as a whole or for excluding all other users.
     pub async fn write(self) -> VolumeGuard {
-        let content = self.content.write_owned().await;
-        VolumeGuard::Write(content, self.exports.write_owned().await)
+        let content = self.0.content.clone().write_owned().await;
+        let mut queued = pin!(self.0.exports.clone().write_owned());
+        let exports = poll_fn(|context| {
+            // The poll queues this caller, so the signal must follow it.
+            let polled = queued.as_mut().poll(context);
+            self.0.changes.notify_waiters();
+            polled
+        })
+        .await;
+        self.guard((content, exports))
     }
 
     /// The same if nobody uses the volume now. Unlike a waiting writer, this keeps no reader waiting.
     pub fn try_write(self) -> Option<VolumeGuard> {
-        let content = self.content.try_write_owned().ok()?;
-        Some(VolumeGuard::Write(content, self.exports.try_write_owned().ok()?))
-    }
-
-    /// Whether somebody keeps readers out, or waits until they have finished.
-    pub fn is_awaited(&self) -> bool {
-        self.content.try_read().is_err()
+        let parts = (self.0.content.clone().try_write_owned().ok()?, self.0.exports.clone().try_write_owned().ok()?);
+        Some(self.guard(parts))
     }
 
     /// Whether a caller needs the whole volume and is waiting for all exports to end.
     pub fn is_recalled(&self) -> bool {
-        self.exports.try_read().is_err()
+        self.0.exports.try_read().is_err()
+    }
+
+    /// Waits for such a caller.
+    pub async fn recalled(self) {
+        self.until(|| self.is_recalled().then_some(())).await;
+    }
+
+    async fn until<T>(&self, attempt: impl Fn() -> Option<T>) -> T {
+        loop {
+            let changed = self.0.changes.notified();
+            if let Some(done) = attempt() {
+                return done;
+            }
+            changed.await;
+        }
     }
 }
 
@@ -141,12 +175,27 @@ mod tests {
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
         let _exported = lock().export_volume().await;
         let taking = lock().snapshot().await;
-        assert!(lock().is_awaited() && !lock().is_recalled());
+        let mut recalled = pin!(lock().recalled());
+        assert!(recalled.as_mut().now_or_never().is_none());
         assert!(lock().try_snapshot().is_none());
         drop(taking);
         assert!(lock().try_snapshot().is_some());
         let mut writer = Box::pin(lock().write());
         assert!(writer.as_mut().now_or_never().is_none());
-        assert!(lock().is_recalled());
+        assert!(recalled.now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn waiting_for_an_idle_volume_blocks_no_reader() {
+        let locks = Locks::default();
+        let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
+        let first = lock().read().await;
+        let mut idle = pin!(lock().snapshot_when_idle());
+        assert!(idle.as_mut().now_or_never().is_none());
+        let second = lock().read().now_or_never().expect("a reader goes first");
+        drop(first);
+        assert!(idle.as_mut().now_or_never().is_none());
+        drop(second);
+        assert!(idle.now_or_never().is_some());
     }
 }

@@ -158,6 +158,11 @@ impl Writer {
         self.held.take().into_iter().flatten().try_for_each(|block| self.pass_on(block))
     }
 
+    /// Fails if the receiver is gone, for writers that take long to fill a block.
+    pub(super) fn check_receiver(&self) -> io::Result<()> {
+        if self.out.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+    }
+
     fn pass_on(&self, block: Block) -> io::Result<()> {
         self.out.blocking_send(Ok(block)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }

@@ -29,6 +29,7 @@ mod kept;
 mod known;
 
 use std::fmt::{self, Debug};
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{block, unpack};
 use crate::{Attached, Error, Progress, TreeView, disk};
-use describe::Next;
+use describe::{Next, Options};
 use kept::Kept;
 use known::{Description, Known, KnownTree};
 
@@ -150,7 +151,7 @@ pub async fn receive_changes(
 
 /// Describes a state to a sender that does not have it. Half of a broken transfer counts as live.
 pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<(), Error> {
-    describe_with(state, None, None, out).await
+    describe_with(state, Options::default(), out, pending()).await
 }
 
 /// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent map to
@@ -161,10 +162,35 @@ pub async fn describe_since(
     map: &mut (dyn AsyncWrite + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
+    describe_snapshot(state, (earlier, map), None, out).await
+}
+
+/// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only once.
+pub async fn describe_and_send(
+    state: State,
+    changes: &mut (dyn AsyncWrite + Send + Unpin),
+    map: &mut (dyn AsyncWrite + Send + Unpin),
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), Error> {
+    let ((blocks, made), mut earlier, unseen) = (block::channel(), tokio::io::empty(), Progress::new());
+    let place = state.view.volume().display().to_string();
+    let describe = describe_snapshot(state, (&mut earlier, map), Some(block::Writer::new(blocks)), out);
+    let (described, written) = tokio::join!(describe, block::write(made, changes, &unseen));
+    written.map_err(|error| Error::io(place, "write changes", error))?;
+    described
+}
+
+async fn describe_snapshot(
+    state: State,
+    (earlier, map): (&mut (dyn AsyncRead + Send + Unpin), &mut (dyn AsyncWrite + Send + Unpin)),
+    full: Option<block::Writer>,
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), Error> {
     let ((old_blocks, old), (new_blocks, new), unseen) = (block::channel(), block::channel(), Progress::new());
     let place = state.view.volume().display().to_string();
     let maps = Some((block::Reader::new(old), block::Writer::new(new_blocks))).filter(|_| !state.live);
-    let work = async { tokio::join!(describe_with(state, None, maps, out), block::write(new, map, &unseen)) };
+    let describe = describe_with(state, Options { next: None, maps, full }, out, pending());
+    let work = async { tokio::join!(describe, block::write(new, map, &unseen)) };
     let (described, written) = tokio::select! {
         done = work => done,
         never = block::read(old_blocks, earlier, &unseen) => match never {},
@@ -177,12 +203,20 @@ pub async fn describe_since(
 /// described or compared without delay, the volume itself or a new snapshot of it, need not be read again. `state` is the
 /// present one. If this fails, all is read.
 pub async fn remember(state: State) -> Result<(), Error> {
+    remember_until(state, pending()).await
+}
+
+/// Like [`remember`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all files.
+pub async fn remember_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let (volume, place) = (state.view.volume().to_owned(), state.view.volume().display().to_string());
     let directory = volume.clone();
     let next = spawn_blocking("open checksums", move || Next::begin(&directory)).await?;
     let Next { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
-    let done = describe_with(state, Some((kept, settled)), None, &mut file).await;
+    let options = Options { next: Some((kept, settled)), ..Options::default() };
+    let done = describe_with(state, options, &mut file, stop).await;
+    // Waits for a write that is in progress.
+    drop(file.into_std().await);
     if done.is_err() {
         // Half of them would only take space.
         let removed = spawn_blocking("remove checksums", move || describe::remove(&volume)).await?;
@@ -193,21 +227,23 @@ pub async fn remember(state: State) -> Result<(), Error> {
 
 async fn describe_with(
     state: State,
-    next: Option<(Kept, i64)>,
-    maps: Option<(block::Reader, block::Writer)>,
+    options: Options,
     out: &mut (dyn AsyncWrite + Send + Unpin),
+    stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let (blocks, made) = block::channel();
     let place = state.view.volume().display().to_string();
     let unseen = Progress::new();
-    let describe = spawn_blocking("describe volume", move || {
-        let known = match next {
-            Some((kept, settled)) => (kept, Some(settled)),
-            None => (Kept::open(state.view.volume()), None),
-        };
-        describe::describe(&state, known, maps, block::Writer::new(blocks))
-    });
-    let (described, written) = tokio::join!(describe, block::write(made, out, &unseen));
+    let describe =
+        spawn_blocking("describe volume", move || describe::describe(&state, options, block::Writer::new(blocks)));
+    let write = async {
+        tokio::select! {
+            biased;
+            () = stop => Err(io::ErrorKind::Interrupted.into()),
+            written = block::write(made, out, &unseen) => written,
+        }
+    };
+    let (described, written) = tokio::join!(describe, write);
     let described = described?;
     written.map_err(|error| Error::io(&place, "write description", error))?;
     described.map_err(|error| Error::io(&place, "describe volume", error))

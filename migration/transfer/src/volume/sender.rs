@@ -30,8 +30,6 @@ const POLL: Duration = Duration::from_secs(60);
 const OPENING: Duration = Duration::from_secs(60);
 /// Time between two looks at that.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Time between two checks whether a move has ended.
-const MOVED: Duration = Duration::from_secs(1);
 
 /// Sender of this host's volumes.
 #[derive(Debug)]
@@ -216,18 +214,23 @@ impl VolumeSender {
         let (cluster, pools, scratch, store) =
             (self.cluster.clone(), self.pools.clone(), self.scratch(), store.clone());
         self.supervisor.spawn("snapshot of a round", OnExit::Log, async move {
-            loop {
-                tokio::select! {
-                    // The next run finds its note.
-                    () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep(MOVED) => {}
+            let moved = async {
+                loop {
+                    let mut view = cluster.view();
+                    while mover(&view, volume).is_some() {
+                        view = cluster.changed_since(view.version).await;
+                    }
+                    // Queueing for the lock would keep the guest from starting.
+                    let held = pools.lock(volume).snapshot_when_idle().await;
+                    if mover(&cluster.view(), volume).is_none() {
+                        return held;
+                    }
                 }
-                // Waiting for the lock would keep the guest from starting.
-                if mover(&cluster.view(), volume).is_none()
-                    && let Some(_held) = pools.lock(volume).try_snapshot()
-                {
-                    return scratch.remove(volume, snapshot, &[store], true).await;
-                }
+            };
+            tokio::select! {
+                // The next run finds its note.
+                () = shutdown.cancelled() => {}
+                _held = moved => scratch.remove(volume, snapshot, &[store], true).await,
             }
         });
         snapshot

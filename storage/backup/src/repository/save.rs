@@ -68,10 +68,14 @@ impl Repository {
 
     async fn draft(&self, source: &Source, all: &[Saved], progress: &Progress) -> Result<Draft, Error> {
         let bases = bases(all, &self.damaged(source.series, all).await?, source.at);
-        // A full backup trusts nothing that an earlier one has recorded.
-        let previous = all.last().filter(|_| !bases.is_empty());
-        let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
-        let (base, changes) = Box::pin(self.changes((source, description), all, &bases, progress)).await?;
+        let (base, [changes, description, extent_map]) = match all.last().filter(|_| !bases.is_empty()) {
+            None => (None, Box::pin(self.full(source, progress)).await?),
+            Some(previous) => {
+                let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
+                let (base, changes) = Box::pin(self.changes((source, description), all, &bases, progress)).await?;
+                (base, [changes, description, extent_map])
+            }
+        };
         let bytes = changes.stored + description.stored + extent_map.stored;
         let saved = Saved { at: source.at, guid: source.guid, base, bytes };
         let mut manifest = Manifest::new(saved, source.subject.clone());
@@ -203,17 +207,25 @@ impl Repository {
         }
     }
 
+    /// Stores the changes, the description and the extent map of a full backup, which trusts no cached checksum.
+    async fn full(&self, source: &Source, progress: &Progress) -> Result<[Parts; 3], Error> {
+        let [(mut data, changes), (mut out, description), (mut new_map, map)] = [BUFFER; 3].map(tokio::io::duplex);
+        let name = |kind| stream(source.series, source.guid, kind);
+        let (changes, description, map, sent) = tokio::join!(
+            async { self.store(&name(CHANGES), changes, progress).await },
+            async { self.store(&name(DESCRIPTION), description, progress).await },
+            async { self.store(&name(EXTENT_MAP), map, progress).await },
+            async move { delta::describe_and_send(source.state.clone(), &mut data, &mut new_map, &mut out).await },
+        );
+        let parts = [changes?, description?, map?];
+        sent.map(|()| parts)
+    }
+
     /// Stores the description and the extent map.
-    async fn describe(
-        &self,
-        source: &Source,
-        previous: Option<&Saved>,
-        progress: &Progress,
-    ) -> Result<(Parts, Parts), Error> {
+    async fn describe(&self, source: &Source, previous: &Saved, progress: &Progress) -> Result<(Parts, Parts), Error> {
         let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] = [BUFFER; 3].map(tokio::io::duplex);
         let name = |guid, kind| stream(source.series, guid, kind);
         let load = async move {
-            let Some(previous) = previous else { return Ok(()) };
             let parts = self.manifest(source.series, previous).await?.extent_map;
             self.load(&name(previous.guid, EXTENT_MAP), parts, loaded).await
         };

@@ -2,7 +2,6 @@
 //! only what has changed by then.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use basalt_model::instance::Kind;
 use basalt_model::volume::Content;
@@ -12,9 +11,6 @@ use basalt_runtime::chain;
 use basalt_storage::Point;
 use basalt_storage::delta::{self, State};
 
-/// How often to look whether somebody waits for the volume.
-const POLL: Duration = Duration::from_millis(500);
-
 /// Reads what has changed in a volume since the last time. Whoever wants to change the volume as a whole comes first: then the
 /// next backup reads everything.
 pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
@@ -22,7 +18,8 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
         return;
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
-    let _held = pools.lock(volume).read().await;
+    // Not a read lock: the snapshot of the backup is being removed at this moment.
+    let _held = pools.lock(volume).export_volume().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),
         // It may just have been deleted.
@@ -31,23 +28,8 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
             return;
         }
     };
-    let reader = Arc::downgrade(&tree);
-    let awaited = async {
-        while !pools.lock(volume).is_awaited() {
-            tokio::time::sleep(POLL).await;
-        }
-    };
-    tokio::select! {
-        kept = delta::remember(State { view: tree, live: true }) => {
-            if let Err(error) = kept {
-                tracing::info!(%volume, error = chain(&error), "cannot store checksums; the next backup will read all data");
-            }
-        }
-        () = awaited => {}
-    }
-    // The thread that reads learns late that nobody needs this any more. Until then, the file system is in use.
-    while reader.strong_count() > 0 {
-        tokio::time::sleep(POLL).await;
+    if let Err(error) = delta::remember_until(State { view: tree, live: true }, pools.lock(volume).recalled()).await {
+        tracing::info!(%volume, error = chain(&error), "cannot store checksums; the next backup will read all data");
     }
 }
 
@@ -60,24 +42,4 @@ fn lasts(view: &StateView, volume: VolumeId) -> bool {
     };
     let pool = view.pool_of(volume).and_then(|pool| view.pools.get(&pool));
     has_files && pool.is_some_and(|pool| pool.kind.copies_at_once())
-}
-
-#[cfg(test)]
-mod tests {
-    use basalt_runtime::HostRunner;
-    use basalt_storage::StorageHost;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_reader_notices_who_waits_for_the_volume() {
-        let dir = tempfile::tempdir().unwrap();
-        let pools = Pools::new(StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap());
-        let lock = || pools.lock(VolumeId(uuid::Uuid::nil()));
-        let _held = (lock().read().await, lock().read().await);
-        assert!(!lock().is_awaited());
-        let mut writer = Box::pin(lock().write());
-        assert!(tokio::time::timeout(Duration::from_millis(1), &mut writer).await.is_err());
-        assert!(lock().is_awaited());
-    }
 }

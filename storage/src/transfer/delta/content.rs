@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use super::known::{Description, Sum};
 use crate::copy::next_data;
@@ -18,8 +18,9 @@ pub(super) const PIECE: usize = 256 << 10;
 const STRIDE: u64 = 16 << 20;
 
 pub(super) fn sum(piece: &[u8]) -> Sum {
-    let digest = Sha256::digest(piece);
-    std::array::from_fn(|at| digest[at])
+    // Unlike `sha2`, this has vector code for processors without SHA instructions.
+    let digest = digest(&SHA256, piece);
+    std::array::from_fn(|at| digest.as_ref()[at])
 }
 
 /// What the receiver has of a file.
@@ -70,7 +71,6 @@ fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64
 
 /// Reads a piece. What lies beyond the end of the file is zeros, or with `whole` an error.
 pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, whole: bool) -> io::Result<()> {
-    piece.clear();
     piece.resize(length, 0);
     let mut filled = 0;
     while filled < length {
@@ -82,6 +82,7 @@ pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, who
             Err(error) => return Err(error),
         }
     }
+    piece[filled..].fill(0);
     Ok(())
 }
 

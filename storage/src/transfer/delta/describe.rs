@@ -16,11 +16,11 @@ use super::known::{Version, attributes, is_apart};
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
-use crate::sparse::is_zero;
+use crate::sparse::{PAGE, is_zero, runs};
 use crate::transfer::CHECKSUMS;
 use crate::transfer::block::{Reader, Writer};
 use crate::transfer::pack::{Packer, describe as describe_entry};
-use crate::transfer::record::Record;
+use crate::transfer::record::{Record, Run};
 use crate::{TreeView, disk, filesystem};
 
 /// A description that replaces the one beside the files.
@@ -47,22 +47,37 @@ pub(super) fn remove(volume: &Path) -> io::Result<()> {
     ignore_missing(Tree::open(volume)?.remove(CHECKSUMS))
 }
 
-/// Describes a state. With `settled`, for the next time: files that were changed since get no checksums. `maps` are the
-/// earlier and the new [`ExtentMap`].
-pub(super) fn describe(
-    state: &State,
-    (kept, settled): (Kept, Option<i64>),
-    maps: Option<(Reader, Writer)>,
-    mut out: Writer,
-) -> io::Result<()> {
+/// What is used and written besides a description.
+#[derive(Default)]
+pub(super) struct Options {
+    /// For a description that is kept: see [`Next`]. Files that were changed since that second get no checksums.
+    pub(super) next: Option<(Kept, i64)>,
+    /// The earlier and the new [`ExtentMap`].
+    pub(super) maps: Option<(Reader, Writer)>,
+    /// Receives the whole state, as changes to an empty one. The earlier map must then be empty.
+    pub(super) full: Option<Writer>,
+}
+
+/// Describes a state.
+pub(super) fn describe(state: &State, Options { next, maps, full }: Options, mut out: Writer) -> io::Result<()> {
     let view = &state.view;
+    let (kept, settled) = match next {
+        _ if full.is_some() => (Kept::NOTHING, None),
+        Some((kept, settled)) => (kept, Some(settled)),
+        None => (Kept::open(view.volume()), None),
+    };
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !state.live };
-    let mut describer = Describer { packer, kept, settled };
+    let mut describer = Describer { packer, kept, settled, full };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if path.as_os_str().is_empty() || is_apart(path) { Ok(()) } else { describer.entry(path, node, visit) }
     })?;
     describer.disk(view, maps)?;
+    if let Some(mut full) = describer.full {
+        Record::End { entries: describer.packer.entries }.write(&mut full)?;
+        Record::Last.write(&mut full)?;
+        full.end()?;
+    }
     Record::Last.write(&mut out)?;
     out.end()
 }
@@ -71,31 +86,43 @@ struct Describer<'a> {
     packer: Packer<'a>,
     kept: Kept,
     settled: Option<i64>,
+    full: Option<Writer>,
 }
 
 impl Describer<'_> {
+    fn record(&mut self, record: &Record) -> io::Result<()> {
+        record.write(self.packer.out)?;
+        self.full.as_mut().map_or(Ok(()), |full| record.write(full))
+    }
+
+    fn end_runs(&mut self) -> io::Result<()> {
+        self.full.as_mut().map_or(Ok(()), |full| Run::END.write(full))
+    }
+
     fn entry(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
         if visit == Visit::Leave {
-            return Record::Up.write(self.packer.out);
+            return self.record(&Record::Up);
         }
+        self.packer.entries += 1;
         let found = node.attributes();
         if let Some(link) = self.packer.link(path, found) {
-            return link.write(self.packer.out);
+            return self.record(&link);
         }
         let record = describe_entry(self.packer.ids, path, node)?;
-        record.write(self.packer.out)?;
-        if !matches!(record, Record::File(_, 1..)) || !self.version(Some(found))? {
-            return Ok(());
+        self.record(&record)?;
+        let Record::File(_, size) = record else { return Ok(()) };
+        if size == 0 || !self.version(Some(found))? {
+            return self.end_runs();
         }
         match self.kept.find(path, found) {
             Some(known) => known.copy_sums(self.packer.out),
-            None => sums(&node.reopen(true, false, false)?, found.size, None, self.packer.out),
+            None => self.sums(&node.reopen(true, false, false)?, size, None),
         }
     }
 
     fn disk(&mut self, view: &TreeView, maps: Option<(Reader, Writer)>) -> io::Result<()> {
         let Some((path, size)) = disk::image(view)? else { return Ok(()) };
-        Record::Disk(size).write(self.packer.out)?;
+        self.record(&Record::Disk(size))?;
         if !self.version(attributes(&path)?.as_ref())? {
             return Ok(());
         }
@@ -103,12 +130,12 @@ impl Describer<'_> {
             && let Some(extents) = Extents::open(&path)?
         {
             let mut map = ExtentMap::new(extents, maps);
-            sums(&File::open(path)?, size, Some(&mut map), self.packer.out)?;
+            self.sums(&File::open(path)?, size, Some(&mut map))?;
             return map.end();
         }
         match self.kept.disk((&path, size))? {
             Some(known) => known.copy_sums(self.packer.out),
-            None => sums(&File::open(path)?, size, None, self.packer.out),
+            None => self.sums(&File::open(path)?, size, None),
         }
     }
 
@@ -126,26 +153,37 @@ impl Describer<'_> {
             }
         }
     }
-}
 
-/// Writes the checksum of each piece that is not all zeros.
-fn sums(file: &File, size: u64, mut map: Option<&mut ExtentMap>, out: &mut Writer) -> io::Result<()> {
-    let (mut at, mut piece) = (0, Vec::new());
-    while let Some((start, end)) = next_data(file, at, size)? {
-        for start in (start - start % PIECE as u64..end).step_by(PIECE) {
-            let length = PIECE.min(usize::try_from(size - start).unwrap_or(PIECE));
-            at = start + length as u64;
-            let mut compute =
-                || read(file, start, length, &mut piece, false).map(|()| (!is_zero(&piece)).then(|| sum(&piece)));
-            let checksum = match &mut map {
-                Some(map) => map.sum(start..at, compute)?,
-                None => compute()?,
-            };
-            if let Some(checksum) = checksum {
-                out.put(&(start / PIECE as u64 + 1).to_le_bytes())?;
-                out.put(&checksum)?;
+    /// Writes the checksum of each piece that is not all zeros.
+    fn sums(&mut self, file: &File, size: u64, mut map: Option<&mut ExtentMap>) -> io::Result<()> {
+        let (out, whole) = (&mut *self.packer.out, self.packer.whole && self.full.is_some());
+        let (mut at, mut piece) = (0, Vec::new());
+        while let Some((start, end)) = next_data(file, at, size)? {
+            for start in (start - start % PIECE as u64..end).step_by(PIECE) {
+                let length = PIECE.min(usize::try_from(size - start).unwrap_or(PIECE));
+                at = start + length as u64;
+                out.check_receiver()?;
+                let mut compute = || {
+                    read(file, start, length, &mut piece, whole)?;
+                    if let Some(full) = &mut self.full {
+                        for (offset, bytes, _) in runs(start, &piece, 16 * PAGE).filter(|(.., zeros)| !zeros) {
+                            Run { offset, length: bytes.len() as u64 }.write(full)?;
+                            full.put(bytes)?;
+                        }
+                    }
+                    io::Result::Ok((!is_zero(&piece)).then(|| sum(&piece)))
+                };
+                let checksum = match &mut map {
+                    Some(map) => map.sum(start..at, compute)?,
+                    None => compute()?,
+                };
+                if let Some(checksum) = checksum {
+                    out.put(&(start / PIECE as u64 + 1).to_le_bytes())?;
+                    out.put(&checksum)?;
+                }
             }
         }
+        out.put(&0u64.to_le_bytes())?;
+        self.end_runs()
     }
-    out.put(&0u64.to_le_bytes())
 }

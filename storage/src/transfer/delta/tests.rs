@@ -116,6 +116,31 @@ async fn a_volume_becomes_that_of_the_sender() {
     }
 }
 
+#[tokio::test]
+async fn one_pass_gives_the_state_and_its_description() {
+    if !is_root() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+    volume(&from);
+    std::fs::create_dir_all(to.join("rootfs")).unwrap();
+    let [mut changes, mut map, mut description, mut expected]: [Vec<u8>; 4] = Default::default();
+    describe_and_send(state(&from), &mut changes, &mut map, &mut description).await.unwrap();
+    describe(state(&from), &mut expected).await.unwrap();
+    assert!(description == expected);
+    receive_changes("test", &files(&to), &mut changes.as_slice(), &Progress::new()).await.unwrap();
+    assert_eq!(shown(&to), shown(&from));
+}
+
+#[tokio::test]
+async fn stopping_releases_the_volume_and_leaves_no_checksums() {
+    let dir = tempfile::tempdir().unwrap();
+    let present = state(dir.path());
+    remember_until(present.clone(), async {}).await.unwrap_err();
+    assert_eq!((Arc::strong_count(&present.view), std::fs::read_dir(dir.path()).unwrap().count()), (1, 0));
+}
+
 /// Half of a broken transfer, with anything in it.
 #[tokio::test]
 async fn any_content_can_be_described() {
