@@ -3,12 +3,13 @@
 use super::page;
 use basalt_tests::host;
 
-const PEERS: [(&str, &str); 5] = [
+const PEERS: [(&str, &str); 6] = [
     ("etcd", "etcd"),
     ("Incus", "incus"),
     ("LXC", "lxc-start"),
     ("QEMU", "qemu-system-x86_64"),
     ("Open vSwitch", "ovsdb-server"),
+    ("restic", "restic"),
 ];
 
 /// Describes a run of `command` that starts now, in two lines.
@@ -51,6 +52,7 @@ fn field(file: &str, name: &str) -> Option<String> {
 
 /// `None` if the program is not installed.
 fn version(program: &str) -> Option<String> {
-    let text = host::try_run(&[host::which(program)?.to_str()?, "--version"])?;
+    let argument = if program == "restic" { "version" } else { "--version" };
+    let text = host::try_run(&[host::which(program)?.to_str()?, argument])?;
     text.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit())).map(str::to_owned)
 }

@@ -1,6 +1,6 @@
 //! How the number of a container's files affects its downtime in a move.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use basalt_tests::testbed::{Options, Testbed};
@@ -14,6 +14,8 @@ use crate::{Report, Sample, Target, repeats};
 const FIGURE: &str = "move with 200,000 files, btrfs, down";
 /// Each has 1000 files.
 const DIRECTORIES: usize = repeats(200);
+/// The first round of a move copies all files.
+const LIMIT: Duration = Duration::from_secs(600);
 
 /// # Errors
 /// When a step fails.
@@ -25,7 +27,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     }
     println!("many files: two nodes, `btrfs` pools");
     let bed = Testbed::cluster(&Options { storage: "btrfs".into(), ..Options::real(2) })?;
-    let (first, api, file) = (&bed.nodes[0], bed.nodes[0].api(), bed.dir().join("busybox.tar.gz"));
+    let (first, api, file) = (&bed.nodes[0], bed.nodes[0].api().timeout(LIMIT), bed.dir().join("busybox.tar.gz"));
     image::busybox(&file)?;
     first.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
     for name in ["full", "empty"] {
