@@ -39,7 +39,7 @@ use crate::targets::BackupTargets;
 
 /// Number of backups that are sent at the same time.
 const AT_ONCE: usize = 2;
-/// Pause between two looks at the state.
+/// Unit of the delays between retries, and the longest delay of the metrics.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often a backup is begun if its target cannot be reached.
 const TRIES: u32 = 3;
@@ -86,7 +86,7 @@ impl Sender {
     pub async fn run(self, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            _ = futures_util::future::join(self.clean_up(), self.work()) => {}
+            _ = futures_util::future::join3(self.clean_up(), self.work(), self.update_metrics()) => {}
         }
     }
 
@@ -97,26 +97,38 @@ impl Sender {
         }
         let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            let (view, begun) = (self.cluster.view(), tokio::time::Instant::now());
-            self.metrics.notify(&view, self.cluster.standing().me);
+            let view = self.cluster.view();
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
                 if busy.len() < AT_ONCE && busy.insert(key.clone()) {
                     runs.push(self.finish(key, id, snapshot).boxed());
                 }
             }
-            // The pause grows with the cost of a look, so that a backup starts promptly in all but large clusters.
-            let pause = (100 * begun.elapsed()).clamp(PAUSE / 20, PAUSE);
-            let news = async {
-                tokio::time::sleep(pause).await;
-                self.cluster.changed_since(view.version).await
-            };
             // Every arm is cancel-safe: backups in progress stay in `runs`.
             tokio::select! {
                 Some(key) = runs.next() => {
                     busy.remove(&key);
                 }
-                _ = news => {}
+                () = self.runs_changed(&view) => {}
             }
+        }
+    }
+
+    /// Waits for a change that may make a run due. Tables that have not changed are compared in constant time.
+    async fn runs_changed(&self, seen: &StateView) {
+        let has_runs = seen.series.values().any(|series| series.current.is_some());
+        let mut view = self.cluster.changed_since(seen.version).await;
+        while !has_runs && view.series == seen.series {
+            view = self.cluster.changed_since(view.version).await;
+        }
+    }
+
+    async fn update_metrics(&self) {
+        loop {
+            let (view, begun) = (self.cluster.view(), tokio::time::Instant::now());
+            self.metrics.notify(&view, self.cluster.standing().me);
+            // An update visits all instances, so it is limited to 1 % of the time.
+            tokio::time::sleep((100 * begun.elapsed()).clamp(PAUSE / 20, PAUSE)).await;
+            self.cluster.changed_since(view.version).await;
         }
     }
 
@@ -284,7 +296,6 @@ impl Sender {
     async fn given_up(&self, key: &Key, id: SnapshotId) {
         let mut view = self.cluster.view();
         while PendingBackup::find(&view, key, id, self.cluster.standing().me).is_some() {
-            tokio::time::sleep(PAUSE).await;
             view = self.cluster.changed_since(view.version).await;
         }
     }
