@@ -20,8 +20,7 @@ use basalt_model::backup::Backup;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::snapshot::Stage;
 use basalt_model::{
-    BackupTargetName, Cluster, Command, InstanceId, NodeId, ProposeError, Rejected, SnapshotId, StateView, Timestamp,
-    VolumeId,
+    BackupTargetName, Cluster, Command, NodeId, ProposeError, Rejected, SnapshotId, StateView, Timestamp, VolumeId,
 };
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
@@ -74,7 +73,7 @@ impl<'a> PendingBackup<'a> {
     fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
         let ready = |key: (VolumeId, SnapshotId)| {
-            view.backups.get(&key).filter(|backup| backup.is_ready() && owner(view, key.0) == Some(me))
+            view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(me))
         };
         let volumes = view.group_volumes(key.0, id).iter().map(|part| ready(part.key())).collect::<Option<_>>()?;
         Some(PendingBackup { series, backup: ready((key.0, id))?, volumes })
@@ -328,7 +327,7 @@ impl Sender {
 /// Returns the runs that this member has to bring to their end, the oldest first, and whether their snapshots were taken.
 fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>)> {
     let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
-    let ours = current.filter(|(key, _)| owner(view, key.0) == Some(me));
+    let ours = current.filter(|(key, _)| view.volume_owner(key.0) == Some(me));
     let mut due: Vec<_> = ours
         .filter_map(|(key, id)| {
             let stage = view.backups.get(&(key.0, id)).map(|backup| &backup.stage);
@@ -344,13 +343,6 @@ fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>
     // Ids begin with the time.
     due.sort_by_key(|(_, id, _)| *id);
     due
-}
-
-fn owner(view: &StateView, volume: VolumeId) -> Option<NodeId> {
-    match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => instance.placement.owner().map(|(node, _)| node),
-        None => view.volumes.get(&volume).map(|volume| volume.owner),
-    }
 }
 
 fn over(key: &Key) -> Error {

@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use basalt_model::instance::Kind;
 use basalt_model::volume::Content;
-use basalt_model::{InstanceId, StateView, VolumeId};
+use basalt_model::{StateView, VolumeId};
 use basalt_pools::Pools;
 use basalt_runtime::chain;
 use basalt_storage::Point;
@@ -36,10 +35,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
 /// Whether a snapshot has the same files as the volume, and most of them stay as they are: a disk is one file, which changes
 /// all the time.
 fn lasts(view: &StateView, volume: VolumeId) -> bool {
-    let has_files = match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => instance.spec.kind == Kind::Container,
-        None => view.volumes.get(&volume).is_some_and(|volume| volume.content == Content::Files),
-    };
-    let pool = view.pool_of(volume).and_then(|pool| view.pools.get(&pool));
-    has_files && pool.is_some_and(|pool| pool.kind.copies_at_once())
+    view.volume(volume).is_some_and(|volume| {
+        volume.content() == Content::Files && volume.pool().is_some_and(|pool| pool.kind.copies_at_once())
+    })
 }
