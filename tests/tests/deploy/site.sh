@@ -97,9 +97,8 @@ on m3 'basalt network trace c1 10.50.0.1' >/dev/null
 
 step "backups and monitoring work"
 on m3 'test -s /var/backups/basalt/state-*'
-on m1 'basalt -q config set c2 backups.target=nas; basalt -q backup run nas c2'
-same "the schedule of trial restores" "0 4 * * Sun" "$(on m1 'basalt backup target get nas verify.schedule')"
-eventually on m1 'basalt backup target show nas | grep "backup: .*c2"'
+on m1 'basalt -q config set c2 backups.target=nas; basalt -q backup run nas c2; systemctl start basalt-verify-backups'
+has "$(on m1 'basalt backup target show nas')" 'backup: .*c2'
 has "$(refused site -e "$(variables | tail -2 | sed 's/: 0011/: ff11/; 1s/.*/{"backup_targets": [/; 2s/^ *-\(.*\)/\1]}/')")" 'the key of nas must'
 eventually python3 "$here/../metrics/queries.py" http://10.99.0.2:9090
 

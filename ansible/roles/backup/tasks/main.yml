@@ -24,11 +24,11 @@
     creates: "{{ backup_state_folder }}/state-*"
   when: backup_state_time != ''
 
-- name: Try a backup of each target at times that only systemd can read
+- name: Try a backup of each target regularly
   ansible.builtin.include_tasks: timer.yml
   vars:
     backup_unit: basalt-verify-backups
     backup_title: Trial restore of Basalt's backups
-    backup_time: "{{ backup_verify_time if backup_targets and not backup_verify_schedule and inventory_hostname == basalt_first else '' }}"
+    backup_time: "{{ backup_verify_time if backup_targets and inventory_hostname == basalt_first else '' }}"
     # With the minus, a failure does not keep the next target from its turn. The cluster warns of it.
     backup_commands: "{{ backup_targets | map(attribute='name') | map('regex_replace', '^', '-/usr/bin/basalt --remote local backup verify ') | list }}"

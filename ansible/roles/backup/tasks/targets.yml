@@ -47,6 +47,6 @@
     name: "{{ backup_targets[item].name }}"
     driver: "{{ backup_targets[item].driver }}"
     member: "{{ backup_targets[item].member | default(omit) }}"
-    config: "{{ {'verify.schedule': backup_verify_schedule} | combine(backup_targets[item].config | default({})) }}"
+    config: "{{ backup_targets[item].config | default({}) }}"
   loop: "{{ range(backup_targets | length) | list }}"
   when: inventory_hostname == basalt_first
