@@ -215,7 +215,8 @@ async fn a_file_that_was_replaced_under_its_old_time_is_sent() {
 async fn keep_all(volume: &Path) {
     let Next { kept, file, .. } = Next::begin(volume).unwrap();
     let mut file = tokio::fs::File::from_std(file);
-    describe_with(state(volume), Some((kept, i64::MAX)), None, &mut file).await.unwrap();
+    let options = Options { next: Some((kept, i64::MAX)), ..Options::default() };
+    describe_with(state(volume), options, &mut file, pending()).await.unwrap();
 }
 
 #[tokio::test]
