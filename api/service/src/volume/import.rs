@@ -20,6 +20,9 @@ use crate::migration::snapshot_name;
 use crate::outcome::{self, Outcome};
 use crate::spec;
 
+/// A new volume, its snapshots, and warnings about what was left out.
+pub(crate) type Records = (CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>);
+
 pub async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
     // As in Incus, whoever names the member may add a volume with the name of one on another member.
     let (restore, warnings) = checked(&call, (pool, &name), file, call.target().is_some())?;
@@ -53,12 +56,7 @@ fn free_name(view: &StateView, volume: &CustomVolume) -> Result<(), Error> {
 }
 
 /// Returns the records of the volume and its snapshots, and what was left out.
-pub(crate) fn record(
-    call: &Call,
-    pool: &Pool,
-    name: &str,
-    index: &Index,
-) -> Result<(CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>), Error> {
+pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Result<Records, Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
     let found = index.config.volume.as_ref().filter(|_| index.config.container.is_none());
     let Some(found) = found else {

@@ -93,12 +93,7 @@ impl ReceiveRequest {
     }
 
     /// Returns the records of the volume and of the snapshots of these names, which `found` describes, and what was left out.
-    fn records(
-        &self,
-        call: &Call,
-        found: &Config,
-        names: Vec<String>,
-    ) -> Result<(CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>), Error> {
+    fn records(&self, call: &Call, found: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = found.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
         if let Some(size) = size.filter(|_| self.content != Content::Files) {
