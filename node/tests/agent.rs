@@ -10,6 +10,7 @@ mod memory;
 mod moved_volumes;
 mod moves;
 mod owners;
+mod pauses;
 mod pools;
 mod replaced;
 mod restart;

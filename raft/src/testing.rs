@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use basalt_model::command::Init;
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, ClusterState, Command, NodeId, ProposeError, ReadError, StateView, Version};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
@@ -17,6 +17,7 @@ pub struct LocalCluster {
     /// What this replica shows instead of the view.
     old: Mutex<Option<StateView>>,
     reads: AtomicU64,
+    has_quorum: AtomicBool,
 }
 
 /// Which proposal fails, and how.
@@ -39,12 +40,17 @@ impl LocalCluster {
 
     fn with(me: NodeId, view: watch::Sender<StateView>) -> Arc<Self> {
         let (failures, old, reads) = Default::default();
-        Arc::new(LocalCluster { me, view, failures, old, reads })
+        Arc::new(LocalCluster { me, view, failures, old, reads, has_quorum: AtomicBool::new(true) })
     }
 
     /// Lets the replica of this member lag behind: until this is called with `None`, it shows an old state.
     pub fn lag(&self, old: Option<StateView>) {
         *self.old.lock().unwrap_or_else(PoisonError::into_inner) = old;
+    }
+
+    /// Without a quorum, proposals and linearizable reads fail.
+    pub fn set_quorum(&self, has_quorum: bool) {
+        self.has_quorum.store(has_quorum, Ordering::Relaxed);
     }
 
     /// Number of times that a quorum was asked.
@@ -92,6 +98,9 @@ impl Cluster for LocalCluster {
         if !initialises && !self.view.borrow().initialised() {
             return Err(ProposeError::NoLeader(crate::handle::NOT_INITIALISED.into()));
         }
+        if !self.has_quorum.load(Ordering::Relaxed) {
+            return Err(ProposeError::NoLeader("no majority answers".into()));
+        }
         self.take_failure(&command)?;
         self.apply(&command)
     }
@@ -103,6 +112,9 @@ impl Cluster for LocalCluster {
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
+        if !self.has_quorum.load(Ordering::Relaxed) {
+            return Err(ReadError("no majority answers".into()));
+        }
         Ok(self.view.borrow().clone())
     }
 

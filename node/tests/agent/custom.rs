@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// Gives an instance these devices of its own, and waits until its guest has them.
-    async fn change(&self, id: InstanceId, devices: &[(&str, &[(&str, &str)])]) {
+    pub(crate) async fn change(&self, id: InstanceId, devices: &[(&str, &[(&str, &str)])]) {
         let mut spec = self.cluster.view().instances.get(&id).unwrap().spec.clone();
         spec.devices = devices.iter().map(|(name, device)| ((*name).to_owned(), testing::map(device))).collect();
         self.propose(InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) });
@@ -108,7 +108,7 @@ pub(crate) async fn soon(is_so: impl Fn() -> bool) {
 }
 
 pub(crate) const DATA: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")];
-const DISK: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "disk")];
+pub(crate) const DISK: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "disk")];
 
 #[tokio::test]
 async fn a_volume_from_creation_to_removal() {
@@ -307,7 +307,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
 }
 
 /// Starts a VM that has a 1 MiB volume as a disk.
-async fn vm_with_disk(node: &Node) -> (InstanceId, VolumeId) {
+pub(crate) async fn vm_with_disk(node: &Node) -> (InstanceId, VolumeId) {
     let config = testing::map(&[("size", "1MiB")]);
     let disk = CustomVolume { content: Content::Block, config, ..testing::volume("default", "disk") };
     let id = node.made(disk, Vec::new()).await;

@@ -1,12 +1,15 @@
 //! Saved memory of virtual machines.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use basalt_agent::instance::shutdown::stop_guests;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver};
+use basalt_migration::pause::while_paused;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Engine, Intent, Kind, Memory, Phase, StopMode};
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
@@ -63,6 +66,23 @@ async fn a_vm_goes_on_with_its_memory_once() {
         node.ask_for(id, Intent::Running, start);
         assert!(!node.goes_on(id).await, "{stop:?}, {start:?}");
     }
+}
+
+/// Resuming the VM after that pause would discard the memory.
+#[tokio::test]
+async fn a_pause_for_a_snapshot_waits_for_a_stateful_stop() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    let agent = node.start_agent().for_migration();
+    let id = vm(&node).await;
+    node.vms.set_delay(Op::Save, Duration::from_millis(300));
+    node.ask_for(id, Intent::Stopped, Memory::Save);
+    soon(|| agent.migration().paused.contains(id)).await;
+    let view = node.cluster.view();
+    while_paused(&agent, &[view.instances.get(&id).unwrap()], async { Ok(()) }).await.unwrap();
+    assert_eq!([Op::Save, Op::Pause, Op::Resume].map(|op| node.vms.calls(id, op).unwrap()), [1, 0, 0]);
+    assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
+    node.run(id, Intent::Running);
+    assert!(node.goes_on(id).await);
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_migration::failover::preserve;
-use basalt_migration::pause::while_paused;
+use basalt_migration::pause::LockedVolumes;
 use basalt_model::volume::{Content, CustomVolume, Origin, Report, Stage, Volume};
 use basalt_model::{PoolName, SnapshotId, StateView, VolumeId};
 use basalt_pools::layout::{custom_volume, volume_accounting};
@@ -12,7 +12,7 @@ use basalt_storage::Store;
 
 use super::belongs;
 use super::steps::HostStep;
-use crate::volume::execute::{copy, remove_snapshot, run_job, running, snapshot_size, take_snapshot};
+use crate::volume::execute::{copy, remove_snapshot, run_job, snapshot_size, take_snapshot};
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
@@ -95,14 +95,13 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
 
 /// Takes a snapshot. A disk that the pool copies non-atomically contains a corrupt file system if VMs write to it meanwhile.
 async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
-    // Lock first: a copy may hold the volume for a long time, and the VMs must not stay paused that long.
-    let _held = agent.ctx.pools.lock(volume.id).snapshot().await;
-    let take = take_snapshot(&agent.ctx, volume, snapshot);
     let at_once = volume.pool().is_some_and(|pool| pool.kind.copies_at_once());
-    match volume.content() == Content::Block && !at_once {
-        true => while_paused(&agent.for_migration(), &running(&agent.ctx, volume).await?, take).await,
-        false => take.await,
+    if volume.content() == Content::Block && !at_once {
+        let locked = LockedVolumes::lock(&agent.migration, volume.state, &[(volume.id, snapshot)]).await?;
+        return locked.take(&agent.for_migration()).await;
     }
+    let _held = agent.ctx.pools.lock(volume.id).snapshot().await;
+    take_snapshot(&agent.ctx, volume, snapshot).await
 }
 
 /// Removes a volume, once a quorum confirms that nobody wants it any more.

@@ -1,0 +1,132 @@
+//! Guests that are paused for snapshots, while they shut down or their agent is killed.
+
+use std::time::Duration;
+
+use basalt_driver::fake::{FakeDriver, FakeHost, Op};
+use basalt_driver::{InstanceDriver, State};
+use basalt_migration::pause::{LockedVolumes, thaw_containers, while_paused};
+use basalt_migration::standby;
+use basalt_model::command::{FailoverCommand, InstanceCommand, VolumeCommand};
+use basalt_model::instance::{Engine, Intent, Kind, Phase};
+use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::snapshot::Stage;
+use basalt_model::volume::{Content, CustomVolume};
+use basalt_model::{Cluster, Command, Epoch, InstanceId, testing};
+use basalt_step::StepError;
+use basalt_transfer::volume::standby::{RoundRequest, RoundState};
+
+use crate::agent::bed::{ME, Node};
+use crate::agent::custom::{DATA, DISK, record, soon, vm_with_disk};
+use crate::agent::images::OTHER;
+
+fn state(host: &FakeHost, id: InstanceId) -> State {
+    host.guests().unwrap().iter().find(|guest| guest.id == id).unwrap().state
+}
+
+async fn start(node: &Node, id: InstanceId) {
+    node.run(id, Intent::Running);
+    assert_eq!(node.settled(id).await, (Phase::Running, None));
+}
+
+/// A guest writes while it shuts down, so the snapshots before and after that do not match.
+#[tokio::test]
+async fn a_group_is_not_captured_across_a_shutdown() {
+    for is_standby_round in [false, true] {
+        let node = Node::without_agent(FEATURE_LEVEL);
+        node.join();
+        let agent = node.start_agent().for_migration();
+        let data = node.made(testing::volume("default", "data"), Vec::new()).await;
+        let id = node.create("c1");
+        node.settled(id).await;
+        node.change(id, &[("data", DATA)]).await;
+        start(&node, id).await;
+        node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
+        // The copy must last until the shutdown below gets its turn.
+        std::fs::write(node.root(id).join("large"), vec![1; 16 << 20]).unwrap();
+        let mut wanted = [id.into(), data].map(|volume| (volume, RoundState::new_id()));
+        wanted.sort();
+        let capture = async {
+            if is_standby_round {
+                let states = wanted.map(|(volume, state)| RoundState { volume, state, have: Vec::new() }).into();
+                standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await
+            } else {
+                LockedVolumes::lock(agent.migration(), &node.cluster.view(), &wanted).await?.take(&agent).await
+            }
+        };
+        let shutdown = async {
+            while state(&node.host, id) != State::Frozen {
+                tokio::task::yield_now().await;
+            }
+            node.host.kill(id).unwrap();
+            std::future::pending().await
+        };
+        let captured = tokio::select! {
+            captured = Box::pin(capture) => captured,
+            never = shutdown => never,
+        };
+        let why = captured.unwrap_err();
+        assert!(why.passes() && why.to_string().contains("did not stay paused"), "{is_standby_round}: {why}");
+    }
+}
+
+/// A clean shutdown resumes its VM, and a `dir` pool would copy a changing disk.
+#[tokio::test]
+async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    // Before the agent's own driver: the newest one receives the events.
+    let driver = FakeDriver::of_engine(node.vms.clone(), Engine::Qemu);
+    node.start_agent();
+    let config = testing::map(&[("size", "1MiB"), ("security.shared", "true")]);
+    let disk = CustomVolume { content: Content::Block, config, ..testing::volume("default", "disk") };
+    let disk = node.made(disk, Vec::new()).await;
+    let mut vms = ["v1", "v2"].map(testing::instance);
+    vms.sort_by_key(|vm| vm.id);
+    let first = vms[0].id;
+    for mut vm in vms {
+        let id = vm.id;
+        (vm.spec.kind, vm.spec.devices) = (Kind::VirtualMachine, [("more".to_owned(), testing::map(DISK))].into());
+        node.propose(InstanceCommand::Create(Box::new(vm)));
+        node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
+        start(&node, id).await;
+    }
+    // The first VM is resumed while the second one is being paused.
+    node.vms.set_delay(Op::Pause, Duration::from_millis(300));
+    let snapshot = record(disk, Stage::Pending);
+    let key = (disk, snapshot.id);
+    node.manage(VolumeCommand::AddSnapshot(Box::new(snapshot)));
+    soon(|| state(&node.vms, first) == State::Frozen).await;
+    node.vms.set_delay(Op::Pause, Duration::ZERO);
+    driver.resume(first).await.unwrap();
+    node.until(|view| view.volume_snapshots.get(&key)?.is_ready().then_some(())).await;
+    assert_eq!(node.vms.calls(first, Op::Pause).unwrap(), 2, "the snapshot is from a second attempt");
+}
+
+#[tokio::test]
+async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
+    let mut node = Node::without_agent(FEATURE_LEVEL);
+    let killed = node.start_agent().for_migration();
+    let (id, (vm, _)) = (node.create("c1"), vm_with_disk(&node).await);
+    start(&node, id).await;
+    node.kill_agent().await;
+    let view = node.cluster.view();
+    let guests = [id, vm].map(|id| view.instances.get(&id).unwrap());
+    let states = || [state(&node.host, id), state(&node.vms, vm)];
+    tokio::select! {
+        _ = while_paused(&killed, &guests, std::future::pending::<Result<(), StepError>>()) => unreachable!(),
+        () = soon(|| states() == [State::Frozen; 2]) => {}
+    }
+
+    let guard = |on| node.cluster.apply(&Command::Failover(FailoverCommand::Guard { id, epoch: Epoch(1), on }));
+    guard(true).unwrap();
+    thaw_containers(killed.migration()).await;
+    assert_eq!(states(), [State::Frozen; 2], "another member may have taken over");
+    guard(false).unwrap();
+
+    node.cluster.set_quorum(false);
+    let reads = node.cluster.reads();
+    node.start_agent();
+    soon(|| node.cluster.reads() > reads && states()[0] == State::Running).await;
+    assert_eq!(states()[1], State::Frozen, "a VM may have migrated");
+    node.cluster.set_quorum(true);
+    soon(|| states() == [State::Running; 2]).await;
+}
