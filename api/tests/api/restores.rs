@@ -182,6 +182,32 @@ async fn a_copy_says_which_volumes_it_shares() {
 }
 
 #[tokio::test]
+async fn a_writable_host_path_is_never_shared_silently() {
+    let world = with_target(1).await;
+    let client = world.client();
+    let devices = json!({
+        "data": {"type": "disk", "source": "/srv/data", "path": "/data"},
+        "docs": {"type": "disk", "source": "/srv/docs", "path": "/docs", "readonly": "true"},
+    });
+    let body = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
+    client.done(client.post(INSTANCES, body).await).await;
+    let (stored, file) = (store(client, "", json!({"name": "db"})).await, export(client, "/1.0/instances/db").await);
+    let check = async |answer: Answer, expected: &str| {
+        let reported = warnings(&answer);
+        assert!(reported.contains(expected) && !reported.contains("/srv/docs"), "{expected}: {reported}");
+        client.done(answer).await;
+    };
+    let restored = client.post(&stored, json!({"name": "restored"})).await;
+    assert!(!warnings(&restored).contains("shares"), "{restored:?}");
+    check(restored, "writes to host path /srv/data").await;
+    assert_eq!(volumes(client, "restored").await, ["/srv/docs"]);
+    let imported = upload(client, INSTANCES, &[("x-lxd-name", "imported")], Body::from(file)).await;
+    check(imported, "imported shares host path /srv/data with db.").await;
+    let copied = client.post(INSTANCES, json!({"name": "copy", "source": {"type": "copy", "source": "db"}})).await;
+    check(copied, "copy shares host path /srv/data with db, imported.").await;
+}
+
+#[tokio::test]
 async fn a_volume_is_not_restored_onto_a_name_in_use() {
     let world = with_target(2).await;
     let client = world.client();

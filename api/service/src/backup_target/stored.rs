@@ -5,6 +5,7 @@ use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView,
 use basalt_port::backup_targets::{Stored, StoredSeries};
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
+use basalt_scheduler::snapshot_schedule::MINUTE;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;
@@ -78,11 +79,16 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
     Ok((found.id, volume_resource::url(found)))
 }
 
+/// Returns the time of a manual backup. Retention would take one from the first microsecond of a minute for a scheduled one.
+fn manual_time(now: Timestamp) -> Timestamp {
+    Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE)))
+}
+
 pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
     let (volume, source) = source(&call, &body)?;
     refuse(wait::lost_owner(&call.view, volume))?;
-    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
+    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), manual_time(clock::now()));
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),
         volume,
@@ -143,6 +149,7 @@ async fn restore_instance(
     if is_second {
         warnings.extend(reported(shared_volumes::detach_host_paths(&call.view, &mut instance)));
     }
+    warnings.extend(shared_volumes::warnings(&planned.preview.view, &instance));
     if planned.volumes.is_empty() {
         let restore = Restore { record: Record::Instance(Box::new(instance), snapshots), file };
         return outcome::warned(outcome::started(&restore.start(call, None).await?), warnings);
@@ -166,4 +173,15 @@ pub async fn delete(call: Call, name: String, backup: String) -> Outcome {
     let backup_target = find(&call, &name)?;
     call.ports.backup_targets.remove(&backup_target.name, &backup).await?;
     outcome::done()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manual_backup_is_never_dated_to_a_whole_minute() {
+        let times = [MINUTE - 1, MINUTE, MINUTE + 1].map(|now| manual_time(Timestamp(now)).0);
+        assert_eq!(times, [MINUTE - 1, MINUTE + 1, MINUTE + 1]);
+    }
 }

@@ -54,7 +54,8 @@ pub(crate) fn checked(
     wanted: ImportOptions,
     file: Box<dyn BackupFile>,
 ) -> Result<(Restore, Vec<String>), Error> {
-    let (instance, snapshots, warnings) = separated(call, wanted, file.index(), &[])?;
+    let (instance, snapshots, mut warnings) = separated(call, wanted, file.index(), &[])?;
+    warnings.extend(shared_volumes::warnings(&call.view, &instance));
     Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
 }
 
@@ -81,7 +82,6 @@ pub(crate) fn separated(
     } else {
         shared_volumes::detach_taken(view, &mut instance)
     }));
-    warnings.extend(shared_volumes::warnings(view, &instance));
     warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));
     Ok((instance, snapshots, warnings))
 }

@@ -10,6 +10,8 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ProjectName, StateView};
 
+use crate::saved_disks::host_path;
+
 /// Most instances that a warning names, and most warnings: they are headers of a response.
 const NAMED: usize = 5;
 
@@ -42,13 +44,18 @@ pub(crate) fn detach_all(
 /// Takes the writable host paths from an instance that comes back beside its original. Returns what was left out.
 pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance) -> Vec<String> {
     let mut left_out = Vec::new();
-    for (device, properties) in view.expanded_devices(&instance.project, &instance.spec) {
-        if let Some(path) = crate::saved_disks::host_path(&properties).filter(|_| !disk::READONLY.of(&properties)) {
-            detach(view, &instance.project, &mut instance.spec, &device);
-            left_out.push(format!("device {device}: the original instance writes to host path {path}"));
-        }
+    for (device, path) in host_paths(view, instance) {
+        detach(view, &instance.project, &mut instance.spec, &device);
+        left_out.push(format!("device {device}: the original instance writes to host path {path}"));
     }
     left_out
+}
+
+/// Returns the devices of an instance that are writable host paths, each with its path.
+fn host_paths(view: &StateView, instance: &Instance) -> Vec<(String, String)> {
+    let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
+    let writable = devices.filter(|(_, properties)| !disk::READONLY.of(properties));
+    writable.filter_map(|(device, properties)| Some((device, host_path(&properties)?.to_owned()))).collect()
 }
 
 /// Takes the block volumes from an instance that another one has now, and that only one may have. Returns what was left out.
@@ -65,18 +72,30 @@ pub(crate) fn detach_taken(view: &StateView, instance: &mut Instance) -> Vec<Str
     left_out
 }
 
-/// Says which volumes a new instance shares with others. Nobody can change an ISO image.
+/// Says which volumes and writable host paths a new instance shares with others. Nobody can change an ISO image.
 pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
-    let warning = |(device, found): (String, &CustomVolume)| {
-        let (name, users) = (&instance.name, users(view, instance, found)?);
+    let name = &instance.name;
+    let warning = |device: String, what: String, users: Option<String>| {
         Some(format!(
-            "{name} shares storage volume {}/{} with {users}. If they must not use the same data, replace device {device} \
-             before you start {name}",
-            found.pool, found.name
+            "{name} shares {what} with {}. If they must not use the same data, replace device {device} before you start \
+             {name}",
+            users?
         ))
     };
     let writable = volumes(view, instance).into_iter().filter(|(_, found)| found.content != Content::Iso);
-    writable.filter_map(warning).take(WARNINGS).collect()
+    let of_volumes = writable.filter_map(|(device, found)| {
+        warning(device, format!("storage volume {}/{}", found.pool, found.name), users(view, instance, found))
+    });
+    let of_paths = host_paths(view, instance)
+        .into_iter()
+        .filter_map(|(device, path)| warning(device, format!("host path {path}"), writers(view, instance, &path)));
+    of_volumes.chain(of_paths).take(WARNINGS).collect()
+}
+
+/// Names the other instances of the project that write to a host path. Any member counts: it may be a network mount.
+fn writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> {
+    let writes = |other: &&Instance| host_paths(view, other).iter().any(|(_, found)| found == path);
+    names(instance, view.instances.values().filter(|other| other.project == instance.project).filter(writes))
 }
 
 /// Returns the volumes that the devices of an instance mean on its member, or on any if it has none yet.
@@ -91,9 +110,14 @@ fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Cus
     all
 }
 
-/// Names the other instances that have a volume, if there are any. The caller may not be allowed to see other projects.
+/// Names the other instances that have a volume, if there are any.
 fn users(view: &StateView, instance: &Instance, volume: &CustomVolume) -> Option<String> {
-    let others = view.instances_with(volume).filter(|user| user.id != instance.id);
+    names(instance, view.instances_with(volume))
+}
+
+/// Names all users except `instance`. The caller may not be allowed to see other projects.
+fn names<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> Option<String> {
+    let others = users.filter(|user| user.id != instance.id);
     let name = |user: &Instance| {
         if user.project == instance.project {
             user.name.to_string()
