@@ -6,12 +6,16 @@ use std::sync::Arc;
 
 use basalt_controller::Controller;
 use basalt_controller::warnings::ClusterWarnings;
-use basalt_model::command::{PoolCommand, ProjectCommand, VolumeCommand};
+use basalt_model::command::{InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand};
+use basalt_model::instance::{self, Instance, Phase};
+use basalt_model::member::Health;
 use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
 use basalt_model::volume::{CustomVolume, Report};
 use basalt_model::warning::Status;
-use basalt_model::{Cluster, Command, ProjectName, SnapshotId, SnapshotName, testing};
+use basalt_model::{
+    Cluster, Command, Epoch, Generation, NodeId, ProjectName, SnapshotId, SnapshotName, Timestamp, testing,
+};
 use basalt_raft::testing::LocalCluster;
 use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
@@ -54,6 +58,7 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
         (&[restricted, ("restricted.backups", "block")], &[("backups.target", "nas")], "restricted.backups=block"),
         (&[("limits.snapshots", "0")], &[daily], "has reached limits.snapshots"),
         (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
+        (&[], &[("backups.target", "nas")], "there is no backup target nas"),
     ] {
         let reported = warnings(&cluster(project, volume).0).await;
         assert!(
@@ -62,6 +67,32 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
         );
     }
     assert_eq!(warnings(&cluster(&[restricted, ("restricted.snapshots", "allow")], &[daily]).0).await, "");
+}
+
+#[tokio::test]
+async fn the_schedule_of_an_instance_is_reported_too() {
+    for (snapshots, why) in [("block", "set restricted.snapshots=allow"), ("allow", "is offline")] {
+        let (cluster, _) = cluster(&[("restricted", "true"), ("restricted.snapshots", snapshots)], &[]);
+        let mut instance = Instance { project: ProjectName::new("lab").unwrap(), ..testing::instance("c1") };
+        instance.spec.config =
+            testing::map(&[("snapshots.schedule", "@daily"), ("snapshots.schedule.stopped", "true")]);
+        instance.spec.devices = testing::root_disk("default");
+        instance.spec.profiles.clear();
+        let (id, node, epoch) = (instance.id, NodeId(1), Epoch(1));
+        let (generation, phase, at) = (Generation(1), Phase::Stopped, Timestamp(1));
+        let report = instance::Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
+        for command in [
+            Command::Instance(InstanceCommand::Create(Box::new(instance))),
+            Command::Instance(InstanceCommand::Place { id, node, epoch }),
+            Command::Instance(InstanceCommand::Report { id, report }),
+            Command::Member(MemberCommand::SetHealth { id: node, health: Health::Offline { since: at } }),
+        ] {
+            cluster.apply(&command).unwrap();
+        }
+        let reported = warnings(&cluster).await;
+        let is_expected = |line: &str| line.starts_with("/1.0/instances/c1/snapshots") && line.contains(why);
+        assert!(reported.lines().any(is_expected), "{reported}");
+    }
 }
 
 #[tokio::test]
@@ -74,7 +105,7 @@ async fn a_failed_snapshot_is_reported_until_one_succeeds() {
             name: SnapshotName::new(name).unwrap(),
             spec: VolumeSpec { description: String::new(), config: volume.config.clone() },
             created_at: Clock::default().now(),
-            expires_at: basalt_model::Timestamp::NEVER,
+            expires_at: Timestamp::NEVER,
             stage: Stage::Pending,
             size: 0,
         };

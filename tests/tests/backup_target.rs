@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
@@ -212,18 +212,22 @@ fn a_trial_restore_boots_the_container() {
     run(node, "launch busybox c1 -c backups.target=nas");
     run(node, "storage volume create default data");
     run(node, "storage volume attach default data c1 /srv");
+    let begun = UNIX_EPOCH.elapsed().unwrap().as_secs();
     run(node, "backup run nas c1");
-    let metric = || {
+    let metric = |name: &str| {
         let page = node.api().call("GET", "/1.0/metrics", &Value::Null).unwrap().bytes;
         let page = String::from_utf8(page).unwrap();
-        page.lines().find_map(|line| line.strip_prefix("basalt_backup_verified{target=\"nas\"} ")?.parse::<u8>().ok())
+        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
     };
-    let reported = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
+    let verified = || metric(r#"basalt_backup_verified{target="nas"}"#);
+    let reported = |wanted| wait::until_true("the metric", TIMEOUT, || Ok(verified() == Some(wanted))).unwrap();
     let tried = run(node, "backup verify nas");
     assert!(tried.contains("Backup c1/20") && tried.contains("with default/data"), "{tried}");
     assert_eq!(run(node, "backup list nas").matches("m ago").count(), 2);
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(1);
+    let last = metric(r#"basalt_backup_last_success_timestamp_seconds{name="c1",project="default",target="nas"}"#);
+    assert!(last >= Some(begun), "{last:?}");
 
     // A bit of the disk has changed.
     let part = with_data(&safe)[0].join("c000000");
@@ -235,5 +239,10 @@ fn a_trial_restore_boots_the_container() {
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(0);
     assert!(!run(node, "storage volume list default").contains("verify-"));
-    assert!(run(node, "backup list nas").contains("DAMAGED"));
+    let listed = run(node, "backup list nas");
+    assert!(listed.contains("DAMAGED") && listed.contains("never"), "there is no good backup: {listed}");
+    run(node, "backup run nas c1");
+    let listed = run(node, "backup list nas");
+    assert!(listed.matches("DAMAGED").count() == 1 && !listed.contains("never"), "{listed}");
+    run(node, "backup restore nas c1 again");
 }

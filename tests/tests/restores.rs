@@ -100,6 +100,13 @@ fn reflinked_files_come_back_beyond_their_limit() {
     run(node, "project set small limits.disk=44MiB");
     run(node, &format!("--project small import {dir}/c.tar"));
     assert_eq!(size(node, "--project small config device get c root size"), 44 * MIB);
+
+    // The same for a volume in the backup of its instance.
+    run(node, "create db --empty");
+    run(node, "storage volume attach default v db /data");
+    run(node, "backup run nas db");
+    assert!(stderr(node, "backup restore nas db old", true).contains("raised from 32MiB to "));
+    assert!(size(node, "storage volume get default old-v size") > 40 * MIB);
 }
 
 #[test]
@@ -245,6 +252,31 @@ fn volumes_of_one_name_have_their_own_backups() {
 }
 
 #[test]
+fn a_failed_evacuation_lists_what_has_happened_to_each_instance() {
+    require!(facility::testbed());
+    let bed = Testbed::cluster(&Options::fake(2)).unwrap();
+    let (node, from, to) = (&bed.nodes[0], &bed.nodes[1].name, &bed.nodes[0].name);
+    run(node, &format!("storage volume create default v --target {from}"));
+    for (name, action) in [("alone", "migrate"), ("bound", "migrate"), ("fixed", "stop")] {
+        run(node, &format!("create {name} --empty --target {from} -c cluster.evacuate={action}"));
+    }
+    for name in ["bound", "fixed"] {
+        run(node, &format!("storage volume attach default v {name} /data"));
+    }
+    run(node, "start bound fixed");
+    let output = node.basalt_raw(&["cluster", "evacuate", from, "--format", "csv"]).unwrap();
+    let table = String::from_utf8(output.stdout).unwrap();
+    assert!(!output.status.success() && table.contains("instance fixed"), "{table}");
+    for row in [
+        format!("alone,default,{from},{to},moved,"),
+        format!("bound,default,{from},,still running,"),
+        format!("fixed,default,{from},,stopped,"),
+    ] {
+        assert!(table.contains(&row), "{row}: {table}");
+    }
+}
+
+#[test]
 #[ignore = "make deep"]
 fn schedules_run_in_restricted_projects() {
     require!(facility::testbed());
@@ -294,9 +326,12 @@ fn single_files(options: Options) {
     ] {
         assert_eq!(run(node, line), "first", "{line}");
     }
-    for line in
-        ["file list c/s1/etc/app", "storage volume file list default v --snapshot s1", "backup file list nas default/v"]
-    {
+    for line in [
+        "file list c/s1/etc/app",
+        "storage volume file list default v --snapshot s1",
+        "backup file list nas c /etc/app",
+        "backup file list nas default/v",
+    ] {
         assert_eq!(run(node, line).trim(), "note", "{line}");
     }
     assert!(stderr(node, "file pull c/etc/app/note - --snapshot s2", false).contains("Snapshot"));
@@ -350,6 +385,29 @@ fn consistent(node: &Node, instance: &str, volume: &str) -> usize {
     committed
 }
 
+/// Exports `db` into a directory, in several ways. Each names the disks that it omits.
+fn export(node: &Node, dir: &Path) {
+    let export = |file: &str, option: &str, succeeds| {
+        let line = format!("export db {} --instance-only --compression none{option}", dir.join(file).display());
+        stderr(node, &line, succeeds)
+    };
+    assert!(export("alone.tar", "", true).contains("default/data (--with-volumes includes it)"));
+    for file in ["", "nightly.tar"] {
+        let text = export(file, " --with-volumes", true);
+        assert!(text.contains("default/cache (backup=false)") && !text.contains("default/data"), "{text}");
+    }
+    std::fs::write(dir.join("taken.data.data.tar"), "mine").unwrap();
+    export("taken.tar", " --with-volumes", false);
+    assert_eq!(std::fs::read(dir.join("taken.data.data.tar")).unwrap(), b"mine");
+    let names = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<String> = names.filter(|name| name.ends_with(".tar")).collect();
+    names.sort();
+    assert_eq!(
+        names.join(" "),
+        "alone.tar db.data.data.tar db.tar nightly.data.data.tar nightly.tar taken.data.data.tar"
+    );
+}
+
 /// All ways to save it, in a `dir` pool. `migration::failover` runs a restored copy beside its original.
 #[test]
 fn a_writing_container_is_saved_with_its_volume() {
@@ -390,7 +448,7 @@ fn a_writing_container_is_saved_with_its_volume() {
     run(node, "copy db/s1 then");
     run(node, "storage volume copy default/data/s1 default/then");
     consistent(node, "then", "then");
-    run(node, &format!("export db {dir} --with-volumes --instance-only --compression none"));
+    export(node, bed.dir());
     run(node, &format!("import {dir}/db.tar imported"));
     run(node, &format!("storage volume import default {dir}/db.data.data.tar imported"));
     consistent(node, "imported", "imported");

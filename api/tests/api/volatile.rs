@@ -207,6 +207,19 @@ async fn a_copy_keeps_its_identity_when_a_copied_snapshot_is_restored() {
     assert!(generation() != earlier && after["volatile.uuid.generation"].is_null());
 }
 
+/// This invalidates the standby copies of the old disk.
+#[tokio::test]
+async fn a_rebuild_begins_a_new_generation() {
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create("a", false).await;
+    let generation =
+        || world.state().instances.values().next().unwrap().spec.config["volatile.uuid.generation"].clone();
+    let earlier = generation();
+    client.done(client.post(&format!("{A}/rebuild"), json!({"source": {"type": "none"}})).await).await;
+    assert_ne!(generation(), earlier);
+}
+
 #[tokio::test]
 async fn what_was_drawn_for_an_interface_goes_with_it() {
     const SECOND: &str = "volatile.eth1.hwaddr";

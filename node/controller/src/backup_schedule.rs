@@ -168,7 +168,7 @@ mod tests {
     use basalt_model::backup_target::{BackupTarget, Run, Series};
     use basalt_model::command::{InstanceCommand, PoolCommand, VolumeCommand};
     use basalt_model::generation::Expect;
-    use basalt_model::instance::{Instance, MovePlan, Phase, Report};
+    use basalt_model::instance::{Instance, MovePlan, Phase, Placement, Report};
     use basalt_model::volume::CustomVolume;
     use basalt_model::{ClusterState, Epoch, Generation, NodeId, SnapshotId, Version, testing};
     use basalt_raft::testing::LocalCluster;
@@ -216,14 +216,22 @@ mod tests {
 
     #[test]
     fn restricted_projects_are_backed_up_unless_that_is_blocked() {
-        let (mut state, _) = state(&[("backups.target", "nas")]);
-        let config = testing::map(&[("restricted", "true")]);
-        let project = basalt_model::project::Project { config, ..testing::project("default") };
-        state.projects.insert(project.name.clone(), project.clone());
-        assert!(is_due(&state, 0));
-        let config = testing::map(&[("restricted", "true"), ("restricted.backups", "block")]);
-        state.projects.insert(project.name.clone(), basalt_model::project::Project { config, ..project });
-        assert!(!is_due(&state, 0));
+        let (config, restricted) = ([("backups.target", "nas")], ("restricted", "true"));
+        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Stopped, Timestamp(1));
+        let report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        let mut instance =
+            Instance { placement: Placement::On { node: NodeId(1), epoch }, report, ..testing::instance("c1") };
+        instance.spec.config = testing::map(&config);
+        let (mut with_instance, _) = state(&[]);
+        with_instance.instances.insert(instance.id, instance);
+        for mut state in [state(&config).0, with_instance] {
+            for (keys, wanted) in [(&[restricted][..], true), (&[restricted, ("restricted.backups", "block")], false)] {
+                let config = testing::map(keys);
+                let project = basalt_model::project::Project { config, ..testing::project("default") };
+                state.projects.insert(project.name.clone(), project);
+                assert_eq!(is_due(&state, 0), wanted, "{keys:?}");
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Backups to S3: the features of a real server, and the faults of a fake one.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use basalt_tests::imageserver::Authority;
 use basalt_tests::radosgw::{KEY, Radosgw, SECRET};
@@ -38,6 +39,7 @@ fn real_and_faulty_stores() {
     assert!(refused(node, &create(&server.url, "missing")).contains("NoSuchBucket"));
     let mut subject = Subject::create(node, "a");
     buckets(node, &server, &mut subject);
+    group(node, &server, &keys.path().join("note"));
     faults(node, &S3Store::start(&authority, &netns, (address.into(), 9001)).unwrap(), &mut subject);
 }
 
@@ -72,6 +74,30 @@ fn buckets(node: &Node, server: &Radosgw, subject: &mut Subject) {
         let left = ["<Version>", "<DeleteMarker>"].map(|tag| count("?versions=", tag));
         assert_eq!(left, if bucket == "locked" { [stored, stored - 1] } else { [1, 0] }, "{bucket}");
     }
+}
+
+/// An instance with a volume is saved, pruned, restored and deleted as one backup.
+fn group(node: &Node, server: &Radosgw, note: &Path) {
+    run(node, &format!("{} keep.daily=0", create(&server.url, "versioned")));
+    run(node, "create db --empty");
+    run(node, "storage volume create default data");
+    run(node, "storage volume attach default data db /srv");
+    for text in ["first", "second", "third"] {
+        std::fs::write(note, text).unwrap();
+        run(node, &format!("storage volume file push {} default data/note", note.display()));
+        run(node, "backup run nas db");
+    }
+    let listed = run(node, "backup list nas db --format csv");
+    let manifests = server.request("GET", "versioned", &[]).unwrap().matches("<Key>cluster1/backups/").count();
+    assert_eq!(manifests, 2 * listed.lines().count(), "{listed}");
+    assert_eq!(run(node, "backup file pull nas db /srv/note -"), "third");
+    run(node, "backup restore nas db old");
+    assert_eq!(run(node, "storage volume file pull default old-data/note -"), "third");
+    for line in listed.lines().rev() {
+        run(node, &format!("backup delete nas {}", line.split(',').next().unwrap()));
+    }
+    run(node, "backup target delete nas");
+    assert_eq!(server.request("GET", "versioned?versions=", &[]).unwrap().matches("<Key>").count(), 1);
 }
 
 fn faults(node: &Node, store: &S3Store, subject: &mut Subject) {
