@@ -41,7 +41,8 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     node.join();
     let id = node.create("c1");
     node.settled(id).await;
-    std::fs::write(node.root(id).join("large"), vec![1; 4 << 20]).unwrap();
+    // More than the send window holds, or the sender would be done with the snapshot at once.
+    std::fs::write(node.root(id).join("large"), vec![1; 24 << 20]).unwrap();
     let old = node.snapshot(id, "old");
     assert_eq!(node.stage(id, old).await, Some(Stage::Ready));
     node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
