@@ -3,6 +3,7 @@
 //! A case takes seconds, so there is one for every 32 of `PROPTEST_CASES`. `PROPTEST_RNG_SEED` is the seed of the first.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod holes;
 mod tree;
 
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use basalt_runtime::{HostRunner, Shutdown, Supervisor, chain};
 use basalt_storage::delta::State;
 use basalt_storage::shift::Ids;
 use basalt_storage::{
-    Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, open_pool, remove_pool,
+    Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, TreeView, open_pool, remove_pool,
 };
 use basalt_transfer::{
     FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target, VolumeExport, fetch,
@@ -65,15 +66,18 @@ async fn run(kind: PoolKind) {
     let (near, far) = (open(&names[0]).await, open(&names[1]).await);
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let (first, mut faults) = (setting("PROPTEST_RNG_SEED").unwrap_or(1), Vec::new());
-    for seed in (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize) {
-        let (source, directory) = (VolumeId(Uuid::new_v4()), &dir.path().join(seed.to_string()));
-        let mut case =
-            Case { kind, near: &near, far: &far, directory, source, states: Vec::new(), faults: Mutex::default() };
+    let random = (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize).map(Data::Random);
+    // zfs-fuse cannot punch holes.
+    let sparse = [Content::Files, Content::Block].into_iter().filter(|_| kind != PoolKind::Zfs).map(Data::Sparse);
+    for (number, data) in random.chain(sparse).enumerate() {
+        let (source, directory) = (VolumeId(Uuid::new_v4()), &dir.path().join(number.to_string()));
+        let (states, found) = Default::default();
+        let mut case = Case { kind, data, near: &near, far: &far, directory, source, states, faults: found };
         // The pools are removed in any case.
-        if AssertUnwindSafe(Box::pin(case.run(seed))).catch_unwind().await.is_err() {
-            faults.push(format!("seed {seed}: panicked"));
+        if AssertUnwindSafe(Box::pin(case.run())).catch_unwind().await.is_err() {
+            faults.push(format!("{data:?}: panicked"));
         }
-        faults.extend(case.faults.into_inner().unwrap().iter().map(|fault| format!("seed {seed}: {fault}")));
+        faults.extend(case.faults.into_inner().unwrap().iter().map(|fault| format!("{data:?}: {fault}")));
         for store in [&near, &far] {
             for volume in store.volumes.list().await.unwrap() {
                 store.volumes.destroy(volume.id).await.unwrap();
@@ -99,8 +103,18 @@ impl Library for Exporter {
     }
 }
 
+/// What the volume of a case holds.
+#[derive(Debug, Clone, Copy)]
+enum Data {
+    /// The tree of this seed.
+    Random(u64),
+    /// A file or a disk that is nearly all a hole.
+    Sparse(Content),
+}
+
 struct Case<'a> {
     kind: PoolKind,
+    data: Data,
     near: &'a Store,
     far: &'a Store,
     directory: &'a Path,
@@ -112,22 +126,30 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn volume(&self) -> NewVolume {
-        let size = self.near.volumes.limits_files().then_some(64 << 20);
-        NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), Content::Files, size)
+        let (content, size) = match self.data {
+            Data::Sparse(Content::Block) => (Content::Block, Some(holes::size(self.kind))),
+            Data::Sparse(_) | Data::Random(_) => (Content::Files, self.near.volumes.limits_files().then_some(64 << 20)),
+        };
+        NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), content, size)
     }
 
-    async fn run(&mut self, seed: u64) {
+    async fn run(&mut self) {
+        let (seed, before) = (if let Data::Random(seed) = self.data { seed } else { 0 }, holes::bytes_read());
         let (mut random, source) = (StdRng::seed_from_u64(seed), NewVolume { id: self.source, ..self.volume() });
-        let root = self.near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap().path;
+        let view = TreeView::of(&self.near.volumes.ensure(&source, Origin::Empty).await.unwrap());
         let (standby, compared) = (NewVolume { follows: true, ..self.volume() }, self.volume());
         // A stream that fails must not go unnoticed because trees are compared instead.
         let best = if self.kind == PoolKind::Btrfs { StreamFormat::Native } else { StreamFormat::Any };
         for number in 0..STATES {
             // An export with subvolumes is never optimized.
-            tree::edit(&root, &mut random, self.kind == PoolKind::Btrfs && seed.is_multiple_of(2)).await;
+            let with_subvolumes = self.kind == PoolKind::Btrfs && seed.is_multiple_of(2);
+            match self.data {
+                Data::Random(_) => tree::edit(&view.root(), &mut random, with_subvolumes).await,
+                Data::Sparse(content) => holes::edit(&holes::path(&view, content), holes::size(self.kind), number),
+            }
             let snapshot = SnapshotId(Uuid::new_v4());
             self.near.snapshots.take(source.id, snapshot).await.unwrap();
-            self.states.push((snapshot, tree::contents(&root)));
+            self.states.push((snapshot, self.contents(&view)));
             self.check("snapshot", (self.near, source.id, Point::Snapshot(snapshot)), number).await;
             self.transfer("standby copy", (self.far, &standby), best).await;
             self.transfer("refresh", (self.near, &compared), StreamFormat::Changes).await;
@@ -136,13 +158,23 @@ impl Case<'_> {
         assert_eq!(self.far.snapshots.list(source.id).await.unwrap(), [], "the rounds of a move leave nothing");
         self.back_up().await;
         self.export().await;
+        let read = holes::bytes_read() - before;
+        let has_large_hole = matches!(self.data, Data::Sparse(_)) && holes::size(self.kind) == holes::LARGE;
+        assert!(!has_large_hole || read < holes::LARGE / 2, "{read} bytes were read");
+    }
+
+    fn contents(&self, view: &TreeView) -> tree::Contents {
+        match self.data {
+            Data::Random(_) => tree::contents(&view.root()),
+            Data::Sparse(content) => holes::contents(&holes::path(view, content)),
+        }
     }
 
     async fn check(&self, what: &str, (store, volume, point): (&Store, VolumeId, Point), state: usize) {
         let view = store.snapshots.view(volume, point).await.unwrap();
         // ZFS reports the space of a file seconds later, and zfs-fuse cannot punch holes.
         let slack = if self.kind == PoolKind::Zfs { u64::MAX } else { 16 << 10 };
-        let found = tree::difference(&self.states[state].1, &tree::contents(&view.root()), slack);
+        let found = tree::difference(&self.states[state].1, &self.contents(&view), slack);
         self.faults.lock().unwrap().extend(found.map(|found| format!("{what}, state {state}: {found}")));
     }
 
@@ -198,10 +230,15 @@ impl Case<'_> {
         let snapshot =
             |number: usize| archive::Snapshot { name: name(number), id: self.states[number].0, ids: Ids::default() };
         let (parts, progress): (Vec<Part>, _) = ((0..STATES).map(part).collect(), Progress::new());
-        let (subject, snapshots) = (Subject::Container, (0..STATES - 1).map(snapshot).collect());
+        let subject = if matches!(self.data, Data::Sparse(_)) { Subject::Volume } else { Subject::Container };
+        let snapshots = (0..STATES - 1).map(snapshot).collect();
         let contents =
             archive::Contents { subject, snapshots, ids: Ids::default(), backend: "btrfs".into(), largest_disk: None };
-        let optimized = Streams::measure(self.near, self.source, &parts).await.unwrap();
+        let optimized = match self.data {
+            Data::Random(_) => Streams::measure(self.near, self.source, &parts).await.unwrap(),
+            // LXD and Incus need version 1 of the stream, in which a changed hole is zeros.
+            Data::Sparse(_) => None,
+        };
         for streams in std::iter::once(None).chain(optimized.map(Some)) {
             let what = if streams.is_some() { "optimized export" } else { "export" };
             let (volume, index, parts, compression) =
