@@ -338,7 +338,7 @@ async fn image_servers_are_reached_through_the_proxy() {
     host.remotes.look(&tiny(&server)).await.unwrap();
     // The proxy is not asked for an address that is refused without it, here 127.0.0.1 under another name.
     host.set("images.remote_allowed_addresses", "");
-    let near = wanted(Protocol::Simplestreams, "https://0x7f000001", "tiny");
+    let near = wanted(Protocol::Simplestreams, &format!("https://0x7f000001:{}", server.port), "tiny");
     let error = host.remotes.look(&near).await.unwrap_err().to_string();
     assert!(error.contains("loopback"), "{error}");
     assert_eq!(requests.lock().unwrap().len(), through.len());
