@@ -40,6 +40,7 @@ use std::path::PathBuf;
 pub use self::scan::inspect;
 pub use limits::Limits;
 pub use metadata::ImageMetadata;
+pub(crate) use reserve::spare;
 pub use squashfs::readable as squashfs_readable;
 pub use store::{ImageInfo, ImageStore, Import};
 

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use basalt_model::{PoolName, keys};
 use basalt_runtime::spawn_blocking;
 
-use crate::{Error, filesystem};
+use crate::{Error, filesystem, image};
 
+const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 /// The size that is configured for the file of a pool.
@@ -38,9 +39,10 @@ pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, P
 
 /// Makes an empty file of this size, or of the default one. A file that is there is emptied.
 pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
     let size = match size {
         Some(size) => size,
-        None => default_size(filesystem::free(path.parent().unwrap_or(path))?),
+        None => default_size(filesystem::free(directory)?, image::spare(directory)?),
     };
     let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.set_len(size)?;
@@ -72,9 +74,10 @@ pub(crate) fn fixed(pool: &str) -> Error {
     Error::unsupported(pool, "basaltd cannot enlarge the storage that it was made on: use the tools of the host")
 }
 
-/// A fifth of what is free, between 5 and 30 GiB.
-fn default_size(free: u64) -> u64 {
-    (free / 5).clamp(5 * GIB, 30 * GIB)
+/// A fifth of what is free, between 5 and 30 GiB. A full pool must not fill its disk, so it is at most what that can `spare`,
+/// if a file system fits into that.
+fn default_size(free: u64, spare: u64) -> u64 {
+    (free / 5).clamp(5 * GIB, 30 * GIB).min(spare / MIB * MIB).max(128 * MIB)
 }
 
 #[cfg(test)]
@@ -83,9 +86,11 @@ mod tests {
 
     #[test]
     fn default_sizes() {
-        assert_eq!(default_size(GIB), 5 * GIB);
-        assert_eq!(default_size(50 * GIB), 10 * GIB);
-        assert_eq!(default_size(1000 * GIB), 30 * GIB);
+        for (free, size) in
+            [(GIB, 128 * MIB), (4 * GIB, 3 * GIB), (7 * GIB, 5 * GIB), (50 * GIB, 10 * GIB), (1000 * GIB, 30 * GIB)]
+        {
+            assert_eq!(default_size(free, free - GIB), size);
+        }
     }
 
     #[test]

@@ -191,3 +191,28 @@ async fn images_leave_a_reserve_on_their_disk() {
     assert!(refused.to_string().contains("must leave 2MiB free"), "{refused}");
     assert!(import.size() > 16 << 20 && other.is_ok(), "{} bytes: {other:?}", import.size());
 }
+
+/// A `dir` pool is on the disk of the state directory, unless it has a `source`.
+#[tokio::test]
+async fn unpacked_images_leave_a_reserve_in_their_pool() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    let (dir, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let images = ImageStore::new(dir.path());
+    let mut import = images.begin_import().await.unwrap();
+    import.write(&tarball(&[METADATA, ("rootfs/large", &vec![1; 3800 << 10])])).await.unwrap();
+    let fp = import.finish(None).await.unwrap().fingerprint;
+    let files = images.get(&fp).await.unwrap().unwrap();
+    if let Err(error) = mount(Some("none"), small.path(), Some("tmpfs"), MsFlags::empty(), Some("size=4m,mode=711")) {
+        basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
+        return;
+    }
+    let (runner, member) = (Arc::new(HostRunner), MemberName::new("n1").unwrap());
+    let host = StorageHost { state_dir: small.path().to_owned(), runner, member };
+    let unpack = async {
+        let store = open_pool(&host, &PoolName::new("small").unwrap(), PoolKind::Dir, &BTreeMap::new()).await?;
+        store.images.ensure(&fp, &files, &Progress::new()).await
+    };
+    let unpacked = unpack.await;
+    umount2(small.path(), MntFlags::MNT_DETACH).unwrap();
+    assert_eq!(unpacked.unwrap_err().kind(), ErrorKind::NoSpace);
+}

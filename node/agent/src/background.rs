@@ -87,6 +87,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
     });
     repeat(agent, ("unused images", |background| &background.images), |agent| async move {
         agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
+        agent.ctx.images.evict(&*agent.ctx.cluster, &agent.ctx.pools).await;
     });
     repeat(agent, ("full pass", |background| &background.everything), |agent| async move {
         agent.full_pass(&agent.ctx.cluster.view()).await;

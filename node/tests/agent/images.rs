@@ -1,12 +1,14 @@
-//! Images that only another member has.
+//! Images that only another member has, and the unpacked images of tenants.
 
 use std::time::Duration;
 
-use basalt_model::command::{IdentityCommand, ImageCommand, InstanceCommand, MemberCommand};
+use basalt_model::command::{IdentityCommand, ImageCommand, InstanceCommand, MemberCommand, ProjectCommand};
 use basalt_model::identity::{Grant, Token};
 use basalt_model::image::Image;
 use basalt_model::instance::{Intent, Origin, Phase};
-use basalt_model::{Command, Epoch, NodeId, Timestamp, TokenId, testing};
+use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::project::Project;
+use basalt_model::{Command, Epoch, NodeId, ProjectName, Timestamp, TokenId, testing};
 
 use crate::agent::bed::{ME, Node};
 
@@ -59,4 +61,48 @@ async fn an_image_that_does_not_come_holds_up_nobody_else() {
     }
     node.run(id, Intent::Deleted);
     node.until(|view| view.instances.get(&id).is_none().then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_tenant_keeps_no_unpacked_image_without_an_instance() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    let (name, config) =
+        (ProjectName::default_project(), testing::map(&[("restricted", "true"), ("limits.images", "1GiB")]));
+    let free = Project { config: testing::map(&[("features.images", "true")]), ..testing::project("free") };
+    let [used, other, unused] = ["a", "b", "c"].map(testing::image);
+    let other = Image { project: free.name.clone(), ..other };
+    let restrict = ProjectCommand::Update { name, expect: None, description: String::new(), config };
+    for command in [restrict, ProjectCommand::Add(free)] {
+        node.cluster.apply(&Command::Project(command)).unwrap();
+    }
+    drop(node.store().await);
+    let unpacked =
+        |image: &Image| node.dir.path().join("storage-pools/default/images").join(image.fingerprint.as_str());
+    for image in [&used, &other, &unused] {
+        node.cluster.apply(&Command::Image(ImageCommand::Add(Box::new(image.clone())))).unwrap();
+        std::fs::create_dir_all(unpacked(image).join("rootfs")).unwrap();
+    }
+    let mut instance = testing::instance("c1");
+    instance.spec.origin = Origin::Image(used.fingerprint.clone());
+    let id = instance.id;
+    node.propose(InstanceCommand::Create(Box::new(instance)));
+    node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
+    let is_removed = async |image: &Image| {
+        let removed = async {
+            while unpacked(image).exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), removed).await.is_ok()
+    };
+    node.start_agent();
+    assert!(is_removed(&unused).await);
+    assert_eq!(node.settled(id).await, (Phase::Stopped, None));
+    assert!(unpacked(&used).exists());
+
+    node.run(id, Intent::Deleted);
+    node.until(|view| view.instances.get(&id).is_none().then_some(())).await;
+    // Saves the wait for the next periodic pass.
+    node.cluster.apply(&Command::Image(ImageCommand::Remove(unused.id()))).unwrap();
+    assert!(is_removed(&used).await && unpacked(&other).exists());
 }

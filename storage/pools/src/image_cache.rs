@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_model::command::ImageCommand;
 use basalt_model::image::Image;
-use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView};
+use basalt_model::instance::{self, Instance};
+use basalt_model::project::Project;
+use basalt_model::quota::Resource;
+use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView, restriction};
 use basalt_step::StepError;
 use basalt_storage::image::{ImageFiles, ImageStore};
 use basalt_storage::{Origin, Progress, Store};
@@ -53,6 +56,24 @@ impl Awaited {
 
 fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterator<Item = &'a ProjectName> {
     view.images.keys().filter(move |id| id.name == *fingerprint).map(|id| &id.project)
+}
+
+/// Whether the unpacked copy of an image takes space that no quota covers. A tenant is charged only for the packed files, and
+/// for the root disks that are made from them.
+fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
+    let has_quota = |project: &Project| {
+        let is_set = |resource: &Resource| project.config.contains_key(&resource.key());
+        restriction::restricted(project)
+            && [Resource::Disk, Resource::DiskIn(pool.clone()), Resource::Images].iter().any(is_set)
+    };
+    let is_of_tenant = |image: &Image| view.projects.get(image.charged_to()).is_some_and(has_quota);
+    let uses = |user: &Instance| {
+        matches!(&user.spec.origin, instance::Origin::Image(origin) if origin == fingerprint)
+            && (user.made() || !user.settled())
+            && view.root_pool(&user.project, &user.spec).as_ref() == Some(pool)
+    };
+    let mut images = view.images.values().filter(|image| image.fingerprint == *fingerprint).peekable();
+    images.peek().is_some() && images.all(is_of_tenant) && !view.concerning(me).any(uses)
 }
 
 /// How long files wait for their image. An image that is not in the replicated state by then never will be: its
@@ -144,9 +165,7 @@ impl ImageCache {
         (pool, store): (&PoolName, &Store),
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
-        if store.images.has(fingerprint).await? {
-            return Ok(Origin::Image(fingerprint));
-        }
+        // Even if the pool has it: `evict` may have decided before the instance existed.
         let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
         if !store.images.has(fingerprint).await? {
             let image = view.image_with(fingerprint);
@@ -175,6 +194,21 @@ impl ImageCache {
     ) -> Result<(), basalt_storage::Error> {
         let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
         store.images.destroy(fingerprint).await
+    }
+
+    /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
+    pub async fn evict(&self, cluster: &dyn Cluster, pools: &Pools) {
+        for (pool, store) in pools.open() {
+            let here: BTreeSet<Fingerprint> = store.images.list().await.unwrap_or_default().into_iter().collect();
+            for fingerprint in here {
+                let Ok(_idle) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
+                if is_uncharged(&cluster.view(), cluster.standing().me, &pool, &fingerprint)
+                    && let Err(error) = store.images.destroy(&fingerprint).await
+                {
+                    tracing::warn!(image = %fingerprint, %pool, %error, "cannot remove an unpacked image");
+                }
+            }
+        }
     }
 
     /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or

@@ -3,7 +3,7 @@
 /// Limits for what is unpacked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Total size of all files in bytes, without holes. A pool lowers it to its free space.
+    /// Total size of all files in bytes, without holes. A pool lowers it to its free space, less a reserve.
     pub bytes: u64,
     /// Unpacked bytes per compressed byte, once `ratio_floor` is exceeded.
     pub ratio: u64,

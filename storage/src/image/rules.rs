@@ -80,7 +80,7 @@ pub(crate) enum Refusal {
     TooMany(u64),
     #[error("it unpacks to more than {0} bytes, which is too much for an image of its size")]
     TooLarge(u64),
-    #[error("it unpacks to more than the {0} bytes that are free")]
+    #[error("it unpacks to more than the {0} bytes that are free, not counting the reserve")]
     NoSpace(u64),
 }
 

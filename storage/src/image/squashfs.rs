@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 
-use super::Job;
 use super::error::refused;
 use super::rules::{ROOTFS, Refusal, Rules};
+use super::{Job, reserve};
 use crate::Error;
 use crate::confined::{NodeKind, Tree, Visit};
 
@@ -125,24 +125,18 @@ fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
     listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count(0))
 }
 
-/// Returns when most of the free space has been used.
+/// Returns when most of the free space beyond the reserve has been used.
 async fn nearly_full(directory: &Path) -> Result<(), Error> {
     let free = || {
         let directory = directory.to_owned();
-        spawn_blocking("measure pool", move || free_space(&directory))
+        spawn_blocking("measure pool", move || reserve::spare(&directory))
     };
     let failed = |error| Error::io(directory.display().to_string(), "measure", error);
     let least = free().await?.map_err(failed)? / 16;
-    while free().await?.map_err(failed)? >= least {
+    while free().await?.map_err(failed)? > least {
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Bytes that can still be written to the file system of a directory.
-fn free_space(directory: &Path) -> io::Result<u64> {
-    let found = rustix::fs::statvfs(directory)?;
-    Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 fn remove_devices(root: &Path) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use super::run::is_missing;
 use super::store::make_private;
 use super::{ZfsStore, argv, parse};
 use crate::image::{self, ImageFiles, Limits, unpack};
-use crate::{Content, Error, Images, Progress, filesystem};
+use crate::{Content, Error, Images, Progress};
 
 #[async_trait]
 impl Images for ZfsStore {
@@ -87,7 +87,7 @@ impl ZfsStore {
         self.zfs.run("create image", argv::create(&image, &[])).await?;
         self.zfs.mount(&image).await?;
         let mount = image.mount.clone();
-        let prepare = move || make_private(&mount).and_then(|()| filesystem::free(&mount));
+        let prepare = move || make_private(&mount).and_then(|()| image::spare(&mount));
         let bytes = spawn_blocking("prepare image", prepare).await?;
         let bytes = bytes.map_err(|error| self.io("prepare image", error))?;
         let limits = Limits { bytes, ..Limits::default() };
