@@ -4,6 +4,7 @@ mod clear;
 
 use basalt_model::command::ProjectCommand;
 use basalt_model::keys::{Entry, project};
+use basalt_model::level::LEVEL_10;
 use basalt_model::network::NetworkKind;
 use basalt_model::project::Project;
 use basalt_model::quota::{self, Resource, Share};
@@ -31,6 +32,8 @@ const FEATURES: [Entry; 5] = [
 
 /// The key that gives a project its own images.
 const IMAGES: &str = project::FEATURES_IMAGES.name();
+/// The key that keeps a tenant from switching off address filters.
+const FILTERING: &str = project::RESTRICTED_DEVICES_NIC_FILTERING.name();
 
 fn show(call: &Call, project: &Project) -> wire::Project {
     let mut held = call.view.held_by(&project.name);
@@ -163,6 +166,10 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     let name = new_name(body.name)?;
     // Without the key, a project shares images: earlier releases stored it only for the others.
     body.config.entry(IMAGES.to_owned()).or_insert_with(|| "true".into());
+    // Not `required`, which refuses interfaces that earlier releases accepted: all on a bridge that have no fixed address.
+    if project::RESTRICTED.of(&body.config) && call.view.feature_level >= LEVEL_10 {
+        body.config.entry(FILTERING.to_owned()).or_insert_with(|| "mac".into());
+    }
     let project = Project {
         config: config(&call.view, &name, body.config, &basalt_types::Map::new())?,
         description: body.description,
@@ -183,8 +190,10 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     // Tools that replace the configuration with a file of their own, such as a preseed, do not name what a new project
     // gets by itself. Whoever sends back what it has read names the other features, too.
     let from_file = FEATURES.iter().any(|key| key.name != IMAGES && !config.contains_key(key.name));
-    if from_file && let Some(own) = project.config.get(IMAGES) {
-        config.entry(IMAGES.to_owned()).or_insert_with(|| own.clone());
+    for key in [IMAGES, FILTERING] {
+        if from_file && let Some(own) = project.config.get(key) {
+            config.entry(key.to_owned()).or_insert_with(|| own.clone());
+        }
     }
     update(&call, &project, description, config).await
 }

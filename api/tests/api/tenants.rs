@@ -90,6 +90,24 @@ async fn a_tenant_puts_volumes_only_on_members_that_it_already_uses() {
 }
 
 #[tokio::test]
+async fn a_new_restricted_project_filters_its_interfaces() {
+    const KEY: &str = "restricted.devices.nic.filtering";
+    for (config, filters) in [(json!({}), "true"), (json!({KEY: "optional"}), "false")] {
+        let world = World::of(1).await;
+        let (client, tenant) = (world.client(), tenant(&world, config).await);
+        let devices = json!({"eth0": {"type": "nic", "network": "basaltbr0", "security.mac_filtering": "false"}});
+        let body = json!({"name": "a", "source": {"type": "none"}, "devices": devices});
+        client.done(tenant.post("/1.0/instances?project=lab", body).await).await;
+        // A preseed names only its own keys.
+        let preseed = json!({"config": {"restricted": "true", "features.profiles": "false"}});
+        client.put("/1.0/projects/lab", preseed).await.ok();
+        let shown = tenant.get("/1.0/instances/a?project=lab").await.ok();
+        assert_eq!(shown["expanded_devices"]["eth0"]["security.mac_filtering"], filters);
+        tenant.send(http::Method::PATCH, "/1.0/projects/lab", json!({"config": {KEY: "optional"}})).await.error(403);
+    }
+}
+
+#[tokio::test]
 async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
     let world = World::of(1).await;
     let tenant = tenant(&world, json!({"restricted.images.servers": "far", "features.images": "false"})).await;

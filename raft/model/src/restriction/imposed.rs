@@ -113,14 +113,19 @@ fn cap(properties: &mut Config, [both, first, second]: [&str; 3], ceiling: &str,
 }
 
 fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) {
-    if RESTRICTED_DEVICES_NIC_FILTERING.of(&project.config) != "required" || nic::TYPE.of(properties).is_none() {
+    let filtering = RESTRICTED_DEVICES_NIC_FILTERING.of(&project.config);
+    let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
+    let is_required = filtering == "required";
+    // Projects get `mac` without asking for it, so it refuses no interface.
+    let can_filter = network.is_some() || nic::NICTYPE.of(properties) == Some("bridged");
+    let applies = is_required || (filtering == "mac" && can_filter);
+    if !applies || nic::TYPE.of(properties).is_none() {
         return;
     }
-    let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
     let mut enable = |key: &str| properties.insert(key.to_owned(), true.to_string());
     // On OVN, this key covers IP addresses, too.
     enable(nic::SECURITY_MAC_FILTERING.name());
-    if network.is_none_or(|network| network.kind != NetworkKind::Ovn) {
+    if is_required && network.is_none_or(|network| network.kind != NetworkKind::Ovn) {
         enable(nic::SECURITY_IPV4_FILTERING.name());
         enable(nic::SECURITY_IPV6_FILTERING.name());
     }

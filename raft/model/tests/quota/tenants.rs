@@ -102,3 +102,14 @@ fn required_filters_cannot_be_switched_off() {
     assert_eq!((filter.mac, filter.ipv4, filter.ipv6), (Some(true), true, true));
     assert_eq!(invariant::check(&state), Vec::<String>::new());
 }
+
+#[test]
+fn the_mac_filter_cannot_be_switched_off_and_refuses_no_interface() {
+    let mut state = begun(LEVEL_10);
+    state.apply(&create(1, &[])).unwrap();
+    state.apply(&restrict(&[("restricted.devices.nic.filtering", "mac")])).unwrap();
+    state.apply(&set_nic(&[("nictype", "macvlan")])).unwrap();
+    state.apply(&set_nic(&[("security.mac_filtering", "false")])).unwrap();
+    let filter = nic(&state).filter;
+    assert_eq!((filter.mac, filter.ipv4, filter.ipv6), (Some(true), false, false));
+}

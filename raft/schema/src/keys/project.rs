@@ -84,8 +84,9 @@ table! {
     RESTRICTED_DEVICES_NIC: Key<&'static str> = "restricted.devices.nic", MANAGED, "managed",
         "Allowed interfaces: none, those on a managed network, or any.", live;
     RESTRICTED_DEVICES_NIC_FILTERING: Key<&'static str> = "restricted.devices.nic.filtering",
-        one_of(&["optional", "required"]), "optional",
-        "Whether all interfaces drop packets with spoofed addresses. On bridges, they then need ipv4.address.",
+        one_of(&["optional", "mac", "required"]), "optional",
+        "Filters that no interface can switch off. `mac`, which new restricted projects get: security.mac_filtering. \
+         `required`: also those for IP addresses, which on bridges need ipv4.address.",
         live, since(LEVEL_10);
     RESTRICTED_DEVICES_NIC_LIMIT: OptionalKey<u64> = "restricted.devices.nic.limit", RATE, "unlimited",
         "Default and maximum for the ingress and egress limits of each interface.",
