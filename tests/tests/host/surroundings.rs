@@ -123,6 +123,30 @@ fn a_container_has_the_ids_and_system_calls_that_are_configured() {
     assert!(exec(node, "c1", "mkdir /root/new 2>&1 || true").ends_with("Operation not permitted"));
 }
 
+#[test]
+fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
+    require!(facility::containers().or_else(facility::btrfs));
+    let bed = cluster(1, "btrfs");
+    let (node, program) = (&bed.nodes[0], bed.dir().join("subvolume").display().to_string());
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host/subvolume.c");
+    host::run(&["cc", "-static", "-o", &program, source]).unwrap();
+    let run = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>());
+    run("profile device set default root size=40MiB").unwrap();
+    run("project set default restricted=true limits.disk=100MiB restricted.containers.nesting=allow").unwrap();
+    // 25 is ENOTTY, as on other file systems.
+    for (name, key, errors) in
+        [("c1", "security.syscalls.deny_default=false", "25 25 25 25"), ("c2", "security.nesting=true", "0 0 0 0")]
+    {
+        run(&format!("launch busybox {name} -c {key}")).unwrap();
+        run(&format!("file push {program} {name}/root/subvolume --mode 0755")).unwrap();
+        assert_eq!(exec(node, name, "cd /root; ./subvolume"), errors, "{name}");
+    }
+    run("stop c1 --force").unwrap();
+    run("config set c1 security.syscalls.allow=ioctl").unwrap();
+    let refused = format!("{:#}", run("start c1").unwrap_err());
+    assert!(refused.contains("could create Btrfs subvolumes"), "{refused}");
+}
+
 /// Unless the host shuts down, guests outlive the agent.
 #[test]
 fn a_host_that_shuts_down_stops_its_guests_cleanly() {

@@ -89,7 +89,7 @@ pub(crate) async fn build(
     record(ctx, wanted, drawn.into_changes()).await?;
     let guest = match own {
         Own::Container(chosen) => {
-            let container = container::build(ctx, instance, &config, chosen).await?;
+            let container = container::build(ctx, view, instance, &config, chosen).await?;
             limits.disks =
                 disk_limits::by_disk(view, instance, &container.root.path, &disks, disk_limits::can_throttle())?;
             if !container.privileged {

@@ -9,9 +9,11 @@
 use std::collections::BTreeMap;
 
 use basalt_driver::{Container, GuestStatus, IdMap, LowLevel, RootFs, Syscalls};
-use basalt_model::StateView;
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
+use basalt_model::pool::{Pool, PoolKind};
+use basalt_model::quota::{self, Resource};
+use basalt_model::{StateView, restriction};
 use basalt_pools::layout;
 use basalt_step::StepError;
 use basalt_storage::{Root, shift};
@@ -19,6 +21,15 @@ use basalt_storage::{Root, shift};
 use crate::instance::id_map::{self, IdMapOptions};
 use crate::volatile::Drawn;
 use crate::{Agent, Context};
+
+/// Rules against the four calls that create a Btrfs subvolume or snapshot. They fail as on any other file system, where
+/// programs make a directory instead. The mask is needed because the kernel ignores the upper half of a request.
+const NO_SUBVOLUMES: &str = "\
+ioctl errno 25 [1,0x9401,SCMP_CMP_MASKED_EQ,0xffff]
+ioctl errno 25 [1,0x940e,SCMP_CMP_MASKED_EQ,0xffff]
+ioctl errno 25 [1,0x9417,SCMP_CMP_MASKED_EQ,0xffff]
+ioctl errno 25 [1,0x9418,SCMP_CMP_MASKED_EQ,0xffff]
+";
 
 /// The root of a container, and the ids for it.
 pub(super) struct Chosen {
@@ -70,11 +81,12 @@ pub(super) async fn choose(
 /// Builds the container parts, after giving the files of its root their owners.
 pub(super) async fn build(
     ctx: &Context,
+    view: &StateView,
     instance: &Instance,
     config: &Config,
     chosen: Chosen,
 ) -> Result<Container, StepError> {
-    let syscalls = syscalls(config)?;
+    let syscalls = syscalls(config, forbids_subvolumes(view, instance, config))?;
     let (root, id_map) = own_files(ctx, instance, config, chosen).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
     // A running guest keeps its range, even if it now asks for some of these numbers as the host's: the kernel would refuse
@@ -103,19 +115,40 @@ fn environment(config: &Config) -> BTreeMap<String, String> {
     keys::ENVIRONMENT.of(config).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn syscalls(config: &Config) -> Result<Syscalls, StepError> {
+/// Whether the container of a tenant could exceed its quota through subvolumes: Btrfs puts no limit on a new one, and the agent
+/// needs seconds to notice it. Any pool counts, as a volume can be attached later. Nested container engines need subvolumes,
+/// and an administrator has to allow them.
+fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) -> bool {
+    let Some(project) = view.projects.get(&instance.project) else { return false };
+    let has_quota = |pool: &Pool| {
+        let is_set = |resource: &Resource| project.config.contains_key(&resource.key());
+        [Resource::Disk, Resource::DiskIn(pool.name.clone())].iter().any(is_set)
+            && !quota::hides_pool(project, &pool.name)
+    };
+    restriction::restricted(project)
+        && !keys::SECURITY_NESTING.of(config)
+        && view.pools.values().any(|pool| pool.kind == PoolKind::Btrfs && has_quota(pool))
+}
+
+fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {
     let (raw, allow, deny) = (keys::RAW_SECCOMP, keys::SECURITY_SYSCALLS_ALLOW, keys::SECURITY_SYSCALLS_DENY);
     let set: Vec<&str> =
         [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
     if let [one, other, ..] = set[..] {
         return Err(StepError::Refused(format!("{one}: conflicts with {other}: unset one of them")));
     }
+    let imposed = if forbids_subvolumes { NO_SUBVOLUMES } else { "" };
     Ok(match (raw.of(config), allow.of(config)) {
         (Some(profile), _) => Syscalls::Profile(profile),
+        // In libseccomp, a rule that allows all of a call overrides those that deny a part of it.
+        (None, Some(_)) if forbids_subvolumes => {
+            let why = "the container could create Btrfs subvolumes beyond its project's quota";
+            return Err(StepError::Refused(format!("{allow}: {why}: use {deny} instead")));
+        }
         (None, Some(rules)) => Syscalls::Allow(rules),
         (None, None) => Syscalls::Deny {
             default: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
-            more: deny.of(config).unwrap_or_default(),
+            more: deny.of(config).unwrap_or_default() + imposed,
         },
     })
 }
