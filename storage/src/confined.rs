@@ -3,7 +3,7 @@
 //! Every path is relative to a [`Tree`] and is resolved by `openat2` with `RESOLVE_BENEATH`, `RESOLVE_NO_SYMLINKS`,
 //! `RESOLVE_NO_MAGICLINKS` and `RESOLVE_NO_XDEV`: no component may be a symbolic link, `..` or a mount. So nothing
 //! outside the tree is opened, created, changed or removed, whatever the tree contains and however it changes
-//! meanwhile.
+//! meanwhile. A path that is too long for one call is resolved in pieces, each beneath the one before.
 //!
 //! Absolute paths and `..` are refused with `InvalidInput` before the kernel is asked; a symbolic link in the path is
 //! `ELOOP`. All calls block; use them from a blocking task.
@@ -24,17 +24,22 @@ use rustix::fs::{self, AtFlags, Mode, OFlags, ResolveFlags};
 
 pub use chroot::{Chroot, Directory, Listing};
 pub use node::{Attributes, Node, NodeKind};
-pub use walk::{Entry, Visit};
+pub use walk::{Entry, MAX_DEPTH, MAX_PATH, Visit};
 
 const RESOLVE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
 
+/// Longest path that the kernel resolves in one call.
+const MAX_PIECE: usize = 4095;
+
 /// A directory tree that no operation leaves.
 #[derive(Debug)]
 pub struct Tree {
     root: OwnedFd,
+    /// See [`Tree::forced`].
+    forced: bool,
 }
 
 /// The parent directory of an entry, and the entry's name.
@@ -61,13 +66,19 @@ impl Tree {
     /// Opens `root`, a path that only we control: symbolic links in it are followed.
     pub fn open(root: &Path) -> io::Result<Self> {
         let root = fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Tree { root })
+        Ok(Tree { root, forced: false })
+    }
+
+    /// Makes removals clear the immutable and append-only flags that a privileged guest can set. This is not the default:
+    /// elsewhere, such as in a backup repository, the flags are an administrator's protection.
+    pub(crate) fn forced(self) -> Self {
+        Tree { forced: true, ..self }
     }
 
     /// Opens a directory of this tree as a tree of its own.
     pub fn subtree(&self, path: impl AsRef<Path>) -> io::Result<Tree> {
         let root = self.resolve(path.as_ref(), OFlags::PATH | OFlags::DIRECTORY)?;
-        Ok(Tree { root })
+        Ok(Tree { root, forced: self.forced })
     }
 
     /// Opens a regular file for reading. Anything else (a pipe, a device) is refused without being opened.
@@ -179,9 +190,11 @@ impl Tree {
     /// Removes a file, symbolic link, pipe or empty directory.
     pub fn remove(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let location = self.locate(path.as_ref())?;
-        match fs::unlinkat(&location.parent, location.name, AtFlags::empty()) {
-            Err(rustix::io::Errno::ISDIR) => Ok(fs::unlinkat(&location.parent, location.name, AtFlags::REMOVEDIR)?),
-            other => Ok(other?),
+        match self.unlink(location.parent.as_fd(), location.name) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                Ok(fs::unlinkat(&location.parent, location.name, AtFlags::REMOVEDIR)?)
+            }
+            other => other,
         }
     }
 
@@ -203,6 +216,20 @@ impl Tree {
     /// The root as a regular descriptor, for operations that `O_PATH` ones do not support.
     pub(crate) fn reopen(&self) -> io::Result<OwnedFd> {
         self.resolve(Path::new(""), OFlags::DIRECTORY)
+    }
+
+    /// Removes anything but a directory. The kernel checks the flags before the type, so after `EISDIR` neither the
+    /// directory nor its parent is protected.
+    fn unlink(&self, parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
+        match fs::unlinkat(parent, name, AtFlags::empty()) {
+            Err(rustix::io::Errno::PERM) if self.forced => {
+                for path in [Path::new(""), Path::new(name)] {
+                    Node::open(resolve_at(parent, path, OFlags::PATH)?)?.unprotect()?;
+                }
+                Ok(fs::unlinkat(parent, name, AtFlags::empty())?)
+            }
+            other => Ok(other?),
+        }
     }
 
     fn open_regular(&self, path: &Path, flags: OFlags) -> io::Result<File> {
@@ -242,10 +269,23 @@ impl Tree {
 }
 
 fn resolve_at(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let (mut parent, mut rest) = (Parent::Root(root), path.as_os_str().as_bytes());
+    while rest.len() > MAX_PIECE {
+        let cut = rest[..MAX_PIECE].iter().rposition(|byte| *byte == b'/').ok_or(rustix::io::Errno::NAMETOOLONG)?;
+        // Without `O_NOFOLLOW`, a link at the end of a piece is `ELOOP`, like one in its middle.
+        parent = Parent::Inner(resolve_piece(parent.as_fd(), &rest[..=cut], OFlags::PATH | OFlags::DIRECTORY)?);
+        rest = &rest[cut..];
+        while let [b'/', tail @ ..] = rest {
+            rest = tail;
+        }
+    }
+    resolve_piece(parent.as_fd(), rest, flags | OFlags::NOFOLLOW)
+}
+
+fn resolve_piece(root: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> io::Result<OwnedFd> {
+    let path = OsStr::from_bytes(if path.is_empty() { b"." } else { path });
     loop {
-        match fs::openat2(root, path, flags, Mode::empty(), RESOLVE) {
+        match fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), RESOLVE) {
             // The kernel could not rule out that a concurrent rename moved us out of the tree: try again.
             Err(rustix::io::Errno::AGAIN) => {}
             other => return Ok(other?),

@@ -4,6 +4,7 @@
 mod accounting;
 mod btrfs;
 mod outside;
+mod protected;
 mod quotas;
 mod shifting;
 mod speed;

@@ -3,3 +3,4 @@
 mod conformance;
 mod disks;
 mod images;
+mod long_paths;

@@ -69,7 +69,9 @@ async fn run(kind: PoolKind) {
     let random = (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize).map(Data::Random);
     // zfs-fuse cannot punch holes.
     let sparse = [Content::Files, Content::Block].into_iter().filter(|_| kind != PoolKind::Zfs).map(Data::Sparse);
-    for (number, data) in random.chain(sparse).enumerate() {
+    let deep = (kind == PoolKind::Dir).then_some(Data::Deep);
+    let clones = (kind == PoolKind::Btrfs).then_some(Data::Clones);
+    for (number, data) in random.chain(sparse).chain(deep).chain(clones).enumerate() {
         let (source, directory) = (VolumeId(Uuid::new_v4()), &dir.path().join(number.to_string()));
         let (states, found) = Default::default();
         let mut case = Case { kind, data, near: &near, far: &far, directory, source, states, faults: found };
@@ -110,6 +112,10 @@ enum Data {
     Random(u64),
     /// A file or a disk that is nearly all a hole.
     Sparse(Content),
+    /// The deepest tree.
+    Deep,
+    /// Files that fit the size of the volume only because they share their blocks.
+    Clones,
 }
 
 struct Case<'a> {
@@ -128,16 +134,20 @@ impl Case<'_> {
     fn volume(&self) -> NewVolume {
         let (content, size) = match self.data {
             Data::Sparse(Content::Block) => (Content::Block, Some(holes::size(self.kind))),
-            Data::Sparse(_) | Data::Random(_) => (Content::Files, self.near.volumes.limits_files().then_some(64 << 20)),
+            Data::Sparse(_) | Data::Random(_) | Data::Deep | Data::Clones => {
+                (Content::Files, self.near.volumes.limits_files().then_some(64 << 20))
+            }
         };
         NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), content, size)
     }
 
     async fn run(&mut self) {
         let (seed, before) = (if let Data::Random(seed) = self.data { seed } else { 0 }, holes::bytes_read());
-        let (mut random, source) = (StdRng::seed_from_u64(seed), NewVolume { id: self.source, ..self.volume() });
+        // Only native streams keep clones within this size; for other targets, callers raise it.
+        let size = if matches!(self.data, Data::Clones) { Some(tree::SMALL) } else { self.volume().size };
+        let (mut random, source) = (StdRng::seed_from_u64(seed), NewVolume { id: self.source, size, ..self.volume() });
         let view = TreeView::of(&self.near.volumes.ensure(&source, Origin::Empty).await.unwrap());
-        let (standby, compared) = (NewVolume { follows: true, ..self.volume() }, self.volume());
+        let (standby, compared) = (NewVolume { follows: true, size, ..self.volume() }, self.volume());
         // A stream that fails must not go unnoticed because trees are compared instead.
         let best = if self.kind == PoolKind::Btrfs { StreamFormat::Native } else { StreamFormat::Any };
         for number in 0..STATES {
@@ -145,6 +155,8 @@ impl Case<'_> {
             let with_subvolumes = self.kind == PoolKind::Btrfs && seed.is_multiple_of(2);
             match self.data {
                 Data::Random(_) => tree::edit(&view.root(), &mut random, with_subvolumes).await,
+                Data::Clones => tree::clone(&view.root(), number),
+                Data::Deep => tree::deepen(&view.root(), number),
                 Data::Sparse(content) => holes::edit(&holes::path(&view, content), holes::size(self.kind), number),
             }
             let snapshot = SnapshotId(Uuid::new_v4());
@@ -165,7 +177,7 @@ impl Case<'_> {
 
     fn contents(&self, view: &TreeView) -> tree::Contents {
         match self.data {
-            Data::Random(_) => tree::contents(&view.root()),
+            Data::Random(_) | Data::Deep | Data::Clones => tree::contents(&view.root()),
             Data::Sparse(content) => holes::contents(&holes::path(view, content)),
         }
     }
@@ -235,7 +247,9 @@ impl Case<'_> {
         let contents =
             archive::Contents { subject, snapshots, ids: Ids::default(), backend: "btrfs".into(), largest_disk: None };
         let optimized = match self.data {
-            Data::Random(_) => Streams::measure(self.near, self.source, &parts).await.unwrap(),
+            Data::Random(_) | Data::Deep | Data::Clones => {
+                Streams::measure(self.near, self.source, &parts).await.unwrap()
+            }
             // LXD and Incus need version 1 of the stream, in which a changed hole is zeros.
             Data::Sparse(_) => None,
         };

@@ -18,7 +18,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
 use super::call::{self, Limit, TOP};
-use crate::confined::Tree;
+use crate::confined::{Node, Tree};
 use crate::dir::{Abilities, Trees};
 use crate::{Space, filesystem};
 
@@ -111,6 +111,7 @@ impl Pool {
         };
         let holder = File::from(holder);
         let modified = holder.metadata()?.modified()?;
+        Node::of_file(&holder)?.unprotect()?;
         match unlinkat(&holder, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(Errno::NOTDIR | Errno::NOTEMPTY) => return Ok(None),
@@ -137,7 +138,17 @@ impl Pool {
             // From a full one, no other can be removed.
             self.set_limit(nested.parent, Limit::default())?;
             self.unlock(nested.parent)?;
-            self.destroy(&self.holder(nested)?, &nested.name, nested.id)?;
+            let holder = File::from(self.holder(nested)?);
+            match self.destroy(&holder, &nested.name, nested.id) {
+                // The guest has made the subvolume or its directory immutable or append-only.
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
+                    self.unlock(nested.id)?;
+                    Node::of_file(&self.top(nested.id)?.into())?.unprotect()?;
+                    Node::of_file(&holder)?.unprotect()?;
+                    self.destroy(&holder, &nested.name, nested.id)?;
+                }
+                other => other?,
+            }
         }
         let (parent, name) = parts(path)?;
         self.destroy(parent, name, top)
@@ -220,7 +231,7 @@ impl Trees for Subvolumes {
         }
         self.pool()?.remove_below(path, LEVELS)?;
         match (path.parent(), path.file_name()) {
-            (Some(parent), Some(name)) => Tree::open(parent)?.remove_all(name),
+            (Some(parent), Some(name)) => Tree::open(parent)?.forced().remove_all(name),
             (None, _) | (_, None) => Err(io::ErrorKind::InvalidInput.into()),
         }
     }

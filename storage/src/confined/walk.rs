@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::ignore_missing;
 use rustix::fs::{self, AtFlags, Dir, FileType, OFlags};
 
 use super::{Node, NodeKind, Tree, resolve_at};
@@ -28,8 +29,11 @@ pub enum Visit {
     Leave,
 }
 
-/// Deeper trees are refused: each level holds a descriptor, and no regular image comes close.
-const MAX_DEPTH: usize = 512;
+/// Most nested directories in a volume: `rootfs`, and 512 of the guest. Deeper trees are refused: each level holds a
+/// descriptor, and no regular image comes close.
+pub const MAX_DEPTH: usize = 513;
+/// Longest path in a volume: that of a file in the deepest directory, if all names have 255 bytes.
+pub const MAX_PATH: usize = (MAX_DEPTH + 1) * 256;
 /// Most directories that a removal holds open at once.
 const MAX_OPEN: usize = 64;
 
@@ -45,14 +49,25 @@ impl Tree {
         &self,
         visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
     ) -> Result<(), E> {
-        let root = Node::open(self.lookup(Path::new(""))?)?;
+        self.walk_below(Path::new(""), visit)
+    }
+
+    /// Walks the directory `top`, with paths relative to it. Depth counts from the root, so this accepts the same trees as
+    /// a walk of the whole.
+    pub(crate) fn walk_below<E: From<io::Error>>(
+        &self,
+        top: &Path,
+        visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let root = Node::open(self.resolve(top, OFlags::PATH | OFlags::DIRECTORY)?)?;
         let mut path = PathBuf::new();
         visit(&path, &root, Visit::Enter)?;
-        descend(&root, &mut path, 0, visit)?;
+        descend(&root, &mut path, top.components().count(), visit)?;
         visit(&path, &root, Visit::Leave)
     }
 
     /// Removes everything in the tree but the root directory, at any depth: directories that are too deep are moved up first.
+    /// An entry that cannot be removed does not stop the removal of the others.
     pub fn clear(&self) -> io::Result<()> {
         let mut moved = 0;
         loop {
@@ -60,9 +75,7 @@ impl Tree {
             if entries.is_empty() {
                 return Ok(());
             }
-            for entry in entries {
-                self.remove_below(self.root.as_fd(), &entry.name, 0, &mut moved)?;
-            }
+            self.remove_each(self.root.as_fd(), &entries, 0, &mut moved)?;
         }
     }
 
@@ -80,11 +93,19 @@ impl Tree {
         }
     }
 
+    /// Tries all entries, and returns the first error.
+    fn remove_each(&self, parent: BorrowedFd<'_>, entries: &[Entry], depth: usize, moved: &mut u64) -> io::Result<()> {
+        let mut result = Ok(());
+        for entry in entries {
+            result = result.and(self.remove_below(parent, &entry.name, depth, moved));
+        }
+        result
+    }
+
     fn remove_below(&self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize, moved: &mut u64) -> io::Result<()> {
-        match fs::unlinkat(parent, name, AtFlags::empty()) {
-            Ok(()) | Err(rustix::io::Errno::NOENT) => return Ok(()),
-            Err(rustix::io::Errno::ISDIR) => {}
-            Err(error) => return Err(error.into()),
+        match ignore_missing(self.unlink(parent, name)) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
+            other => return other,
         }
         if depth >= MAX_OPEN {
             *moved += 1;
@@ -92,9 +113,7 @@ impl Tree {
             return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved}"))?);
         }
         let dir = resolve_at(parent, Path::new(name), OFlags::DIRECTORY)?;
-        for entry in list(dir.as_fd())? {
-            self.remove_below(dir.as_fd(), &entry.name, depth + 1, moved)?;
-        }
+        self.remove_each(dir.as_fd(), &list(dir.as_fd())?, depth + 1, moved)?;
         match fs::unlinkat(parent, name, AtFlags::REMOVEDIR) {
             Err(rustix::io::Errno::NOENT) => Ok(()),
             other => Ok(other?),
@@ -109,7 +128,7 @@ fn descend<E: From<io::Error>>(
     visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
 ) -> Result<(), E> {
     if depth > MAX_DEPTH {
-        return Err(io::Error::other(format!("the tree is deeper than {MAX_DEPTH} directories")).into());
+        return Err(io::Error::other(format!("the tree is deeper than {} directories", MAX_DEPTH - 1)).into());
     }
     let entries = list(resolve_at(dir.fd(), Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
     for entry in entries {

@@ -27,9 +27,9 @@ impl DirStore {
         let (temps, unused) = Default::default();
         let inner = Inner { pool, base: base.path.clone(), idmap_mounts, runner, temps, unused, abilities };
         for left in inner.names("tmp")? {
-            let left = inner.base.join("tmp").join(left);
-            inner.abilities.trees.remove(&left).map_err(|error| inner.failed("open", error))?;
+            inner.remove_temp(&inner.base.join("tmp").join(left));
         }
+        inner.skip_leftovers()?;
         inner.recover_exchanges()?;
         inner.sweep_snapshots(None)?;
         let lock = stamp::lock(&base.lock()).ok().map(Arc::new);

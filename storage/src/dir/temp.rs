@@ -75,7 +75,7 @@ impl Inner {
         moved.map_err(|error| self.failed("move into place", error))
     }
 
-    /// Hides `path` at once, by moving it to `tmp`, then removes it.
+    /// Hides `path` at once, by moving it to `tmp`, then removes it as far as possible.
     pub(super) fn discard(&self, path: &Path, step: &str) -> Result<(), Error> {
         let failed = |error| self.failed(step, error);
         let number = self.temps.fetch_add(1, Ordering::Relaxed);
@@ -84,10 +84,21 @@ impl Inner {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other.map_err(failed)?,
         }
-        self.abilities.trees.remove(&gone).map_err(failed)
+        self.remove_temp(&gone);
+        Ok(())
     }
 
-    /// Best effort after an error that is being returned: leftovers are removed when the pool is opened next.
+    /// Keeps new entries of `tmp` from getting the name of one that could not be removed.
+    pub(super) fn skip_leftovers(&self) -> Result<(), Error> {
+        for name in self.names("tmp")? {
+            if let Ok(number) = name.trim_end_matches("-gone").parse::<u64>() {
+                self.temps.fetch_max(number.saturating_add(1), Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Best effort: leftovers are logged, and tried again when the pool is opened next.
     pub(super) fn remove_temp(&self, temp: &Path) {
         if let Err(error) = self.abilities.trees.remove(temp) {
             tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary directory not removed");

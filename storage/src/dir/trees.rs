@@ -89,7 +89,7 @@ impl Trees for PlainDirectories {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        Tree::open(parent)?.remove_all(name)
+        Tree::open(parent)?.forced().remove_all(name)
     }
 
     fn used(&self, path: &Path) -> io::Result<Option<u64>> {

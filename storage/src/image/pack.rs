@@ -50,7 +50,7 @@ impl<'a, W: Write> Packer<'a, W> {
 
     /// Writes the directory `top` of a volume, as `name` in the archive.
     pub fn tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
-        volume.subtree(top)?.walk(&mut |path, node, visit| match visit {
+        volume.walk_below(Path::new(top), &mut |path, node, visit| match visit {
             Visit::Enter => self.entry(&Path::new(name).join(path), node),
             Visit::Leave => Ok(()),
         })

@@ -305,8 +305,11 @@ impl<'a> Unpacker<'a> {
     /// Sets the times of the directories that `next` is not in. An archive in the order of a walk never comes back to them,
     /// so only a few have to be remembered.
     pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
-        let left: Vec<PathBuf> =
-            self.directories.keys().filter(|directory| !next.starts_with(directory)).cloned().collect();
+        // Bytes are compared: in a deep tree, comparing components would take most of the time.
+        let holds_next = |directory: &Path| {
+            matches!(next.as_os_str().as_bytes().strip_prefix(directory.as_os_str().as_bytes()), Some([] | [b'/', ..]))
+        };
+        let left: Vec<PathBuf> = self.directories.keys().filter(|directory| !holds_next(directory)).cloned().collect();
         for directory in left {
             if let Some(modified) = self.directories.remove(&directory) {
                 self.context(&directory, self.tree.node(&directory).and_then(|node| node.set_modified(modified)))?;

@@ -155,7 +155,7 @@ impl Scan {
             let before = current.before;
             let former = |name: &[u8]| before?.get(name);
             let (name, entry) = match Record::read(&mut self.input)? {
-                Record::Dir(meta) if parents.len() < unpack::MAX_DEPTH => {
+                Record::Dir(meta) if parents.len() < crate::confined::MAX_DEPTH => {
                     let before = former(&meta.name).and_then(|entry| entry.entries());
                     parents.push(std::mem::replace(&mut current, Open { meta, before, entries: Entries::new() }));
                     continue;

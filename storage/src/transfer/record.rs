@@ -30,7 +30,7 @@ use super::block::{Reader, Writer, bad};
 use crate::confined::NodeKind;
 
 const NAME: usize = 255;
-const PATH: usize = 1 << 16;
+const PATH: usize = crate::confined::MAX_PATH;
 const TARGET: usize = 4095;
 const XATTRS: usize = 1024;
 /// The kernel's limit.

@@ -17,14 +17,11 @@ use rustix::io::Errno;
 use super::block::{Reader, bad};
 use super::record::{Meta, Record};
 use super::{Label, STAMPS, broken};
-use crate::confined::{NodeKind, Tree};
+use crate::confined::{MAX_DEPTH, NodeKind, Tree};
 use crate::disk::IMAGES;
 use crate::{Attached, Error, Progress};
 use content::Target;
 use former::soften;
-
-/// Deeper trees are refused, as by all code here that walks trees.
-pub(super) const MAX_DEPTH: usize = 512;
 
 /// Reads the label of the next tree.
 pub(super) fn begin(input: &mut Reader) -> io::Result<Label> {
@@ -45,7 +42,7 @@ pub(super) fn end(mut input: Reader) -> io::Result<()> {
 
 /// Reads one tree into the directory `into`, in place of its content.
 pub(super) fn tree(place: &str, into: &Path, mut input: Reader) -> Result<Reader, Error> {
-    let opened = Tree::open(into).and_then(|root| root.clear().map(|()| root));
+    let opened = Tree::open(into).map(Tree::forced).and_then(|root| root.clear().map(|()| root));
     let root = opened.map_err(|error| Error::io(place, "open directory", error))?;
     let unseen = Progress::new();
     Unpacker::new((place, &root), BTreeSet::new(), None, &unseen).all(&mut input)?;
@@ -55,7 +52,7 @@ pub(super) fn tree(place: &str, into: &Path, mut input: Reader) -> Result<Reader
 /// Makes a state what the changes in the stream say. Everything that these do not name is removed.
 pub(super) fn changes(place: &str, into: &Attached, mut input: Reader, progress: &Progress) -> Result<(), Error> {
     let failed = |error| Error::io(place, "open directory", error);
-    let root = Tree::open(into.volume()).map_err(failed)?;
+    let root = Tree::open(into.volume()).map_err(failed)?.forced();
     let mut left = names(&root).map_err(failed)?;
     left.retain(|name| !STAMPS.iter().chain(&IMAGES).any(|apart| name == apart));
     let disk = match into {
@@ -222,7 +219,10 @@ impl<'a> Unpacker<'a> {
             }
             self.entry_context(name, self.root.remove_all(&new))?;
         }
-        self.entry_context(name, self.root.hard_link(existing, new))
+        self.entry_context(
+            name,
+            self.root.node(existing).and_then(|node| node.force(|| self.root.hard_link(existing, &new))),
+        )
     }
 
     fn make<T>(&mut self, name: &[u8], make: impl FnOnce(&Tree, &OsStr) -> io::Result<T>) -> Result<T, Error> {

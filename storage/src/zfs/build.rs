@@ -178,8 +178,9 @@ impl Build for ZfsBuild {
             if keep {
                 disk::refuse_links(&directory, ORIGIN)?;
             } else {
-                let emptied =
-                    Tree::open(&directory).and_then(|tree| tree.clear()).and_then(|()| make_empty(&directory, &to));
+                let emptied = Tree::open(&directory)
+                    .and_then(|tree| tree.forced().clear())
+                    .and_then(|()| make_empty(&directory, &to));
                 emptied.map_err(|error| Error::io(place, "make empty state", error))?;
             }
             disk::set_size(&directory, size)

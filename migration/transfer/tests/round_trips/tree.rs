@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,8 @@ use rand::seq::IndexedRandom;
 use rustix::fs::{FallocateFlags, XattrFlags, copy_file_range, fallocate, ioctl_ficlone, lremovexattr, lsetxattr};
 
 const PAGE: u64 = 4096;
+/// Size of the volume with clones.
+pub(super) const SMALL: u64 = 8 << 20;
 const XATTRS: [&str; 6] = [
     "system.posix_acl_access",
     "system.posix_acl_default",
@@ -42,7 +44,9 @@ pub(super) fn contents(root: &Path) -> Contents {
         let found = node.attributes();
         let (data, allocated) = match found.kind {
             NodeKind::File => {
-                let sum = crc32fast::hash(&fs::read(root.join(path)).unwrap());
+                let mut data = Vec::new();
+                node.reopen(true, false, false).unwrap().read_to_end(&mut data).unwrap();
+                let sum = crc32fast::hash(&data);
                 (format!("{} bytes, {sum:x}", found.size), found.allocated)
             }
             NodeKind::Symlink => (node.target().unwrap().display().to_string(), 0),
@@ -64,6 +68,30 @@ pub(super) fn difference(original: &Contents, copy: &Contents, slack: u64) -> Op
     };
     let path = original.keys().chain(copy.keys()).find(differs)?;
     Some(format!("{path:?} was {:?}, and is {:?}", original.get(path), copy.get(path)))
+}
+
+/// Makes the deepest tree that is supported, whose paths exceed `PATH_MAX`, and adds a file with two names at its end.
+pub(super) fn deepen(root: &Path, state: usize) {
+    let (mut tree, name) = (Tree::open(root).unwrap(), "d".repeat(8));
+    for _ in 0..512 {
+        if state == 0 {
+            tree.mkdir(&name, 0o755).unwrap();
+        }
+        tree = tree.subtree(&name).unwrap();
+    }
+    tree.replace(state.to_string(), b"deep", 0o644).unwrap();
+    tree.hard_link(state.to_string(), format!("link{state}")).unwrap();
+}
+
+/// Adds clones of one file, whose sizes total more than [`SMALL`] from the first state on.
+pub(super) fn clone(root: &Path, state: usize) {
+    if state == 0 {
+        fs::write(root.join("original"), vec![7; 1 << 20]).unwrap();
+    }
+    let original = File::open(root.join("original")).unwrap();
+    for number in 0..if state == 0 { SMALL >> 20 } else { 1 } {
+        ioctl_ficlone(File::create_new(root.join(format!("{state}-{number}"))).unwrap(), &original).unwrap();
+    }
 }
 
 /// Makes random changes. Those that the tree or its file system do not allow are left out.

@@ -5,14 +5,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::instance::{VM_HARDWARE, VM_TPM};
+use basalt_storage::confined::{MAX_DEPTH, MAX_PATH};
 use basalt_storage::disk::STATE;
 use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
 use basalt_storage::image::tarball::{Member, MemberKind};
 use basalt_storage::volume::ROOTFS;
 
-/// Longest path, and most directories in one.
-const PATH: usize = 1 << 15;
-const DEPTH: usize = 512;
+/// Longest path: that in a volume, after `backup/snapshots/NAME/`.
+const PATH: usize = MAX_PATH + 3 * 256;
 const TARGET: usize = 4095;
 
 /// What a backup is of.
@@ -128,7 +128,11 @@ impl Layout {
     /// Says what to create for a member in the tree of a state.
     pub(super) fn action(&self, state: State, inner: &[&[u8]], member: &Member) -> Result<Action, &'static str> {
         let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
-        let is_top = path.components().count() == 1;
+        let depth = path.components().count();
+        if depth > MAX_DEPTH + usize::from(member.kind != MemberKind::Dir) {
+            return Err("is nested too deeply");
+        }
+        let is_top = depth == 1;
         if is_top && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
             // As a link, the root would be a directory of the host.
             return Err("is not a directory");
@@ -200,7 +204,7 @@ fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
     if parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
         return Err("has an invalid name");
     }
-    if parts.len() > DEPTH { Err("is nested too deeply") } else { Ok(parts) }
+    Ok(parts)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::transfer::block::{Reader, Writer, bad};
 use crate::transfer::record::{Record, number, small};
 
 /// Longest path in bytes that a description may have: that of the deepest tree.
-const LONGEST: usize = 1 << 17;
+const LONGEST: usize = crate::confined::MAX_PATH;
 
 /// Whether a top-level entry is not part of the tree: a stamp, or the disk, which is sent by itself.
 pub(super) fn is_apart(path: &Path) -> bool {

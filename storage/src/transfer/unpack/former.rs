@@ -47,7 +47,7 @@ impl Unpacker<'_> {
         let opened = if node.attributes().links > 1 {
             self.replace_by_copy(name, &node)
         } else {
-            clear_xattrs(&node).and_then(|()| node.reopen(false, true, false))
+            node.force(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
         };
         self.entry_context(name, opened)
     }
@@ -83,8 +83,7 @@ impl Unpacker<'_> {
 
 /// Removes from a directory what new entries would inherit. It gets all its attributes once it is complete.
 pub(super) fn soften(directory: &Node) -> io::Result<()> {
-    clear_xattrs(directory)?;
-    directory.chmod(0o700)
+    directory.force(|| clear_xattrs(directory).and_then(|()| directory.chmod(0o700)))
 }
 
 /// Removes the attributes that a stream sets again.
