@@ -113,11 +113,16 @@ impl Resource {
         )
     }
 
-    fn text(&self, amount: u64) -> String {
-        match (self.bytes(), amount % (1 << 20)) {
-            (true, 0) => format!("{}MiB", amount >> 20),
-            (true | false, _) => amount.to_string(),
+    /// Formats a limit and the use that exceeds it in one unit. They are rounded apart, so that they never look equal.
+    fn texts(&self, limit: u64, used: u64) -> [String; 2] {
+        if !self.bytes() {
+            return [limit, used].map(|amount| amount.to_string());
         }
+        let tenths = [(u128::from(limit) * 10) >> 20, (u128::from(used) * 10).div_ceil(1 << 20)];
+        tenths.map(|tenths| match tenths % 10 {
+            0 => format!("{}MiB", tenths / 10),
+            rest => format!("{}.{rest}MiB", tenths / 10),
+        })
     }
 
     /// Names the setting with which an instance declares the resource.
@@ -356,7 +361,7 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
             return Err(refusal);
         }
         if used > limit.max(tolerated.used) {
-            let (limit, used) = (resource.text(limit), resource.text(used));
+            let [limit, used] = resource.texts(limit, used);
             let (name, advice) = (project.name.as_str(), advice(state, &resource));
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
             return Err(invalid(&resource.key(), why));
@@ -425,8 +430,8 @@ mod tests {
 
     #[test]
     fn figures() {
-        assert_eq!(Resource::Memory.text(3 << 20), "3MiB");
-        assert_eq!(Resource::Memory.text(1_000_001), "1000001");
-        assert_eq!(Resource::Cpu.text(1 << 20), "1048576");
+        assert_eq!(Resource::Disk.texts(150 << 20, 189_925_585), ["150MiB", "181.2MiB"]);
+        assert_eq!(Resource::Memory.texts(1_000_000, 1_000_001), ["0.9MiB", "1MiB"]);
+        assert_eq!(Resource::Cpu.texts(1, 1 << 20), ["1", "1048576"]);
     }
 }

@@ -424,6 +424,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     world.ok(sized(1, "3GiB"));
     world.ok(report(1, Report::Ready));
     assert!(world.refused(update(1, &[("size", "6GiB")])).to_string().contains("would use 6144MiB"));
+    assert!(world.refused(update(1, &[("size", "6GB")])).to_string().contains("5120MiB, and would use 5722.1MiB"));
     world.refused(sized(2, "3GiB"));
     let shares = quota::shares(&world.0, world.0.projects.get(&own).unwrap());
     assert_eq!(shares[&quota::Resource::Disk].used, 3 << 30);
