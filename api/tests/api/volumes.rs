@@ -450,3 +450,15 @@ async fn a_pool_is_deleted_once_its_volumes_are_gone() {
     world.propose(Command::Member(MemberCommand::SetHealth { id: NodeId(2), health: Health::Online })).await;
     client.delete(POOL).await.ok();
 }
+
+#[tokio::test]
+async fn a_disk_keeps_its_size_when_the_key_is_unset() {
+    let world = World::of(1).await;
+    let client = world.client();
+    client.post(URL, json!({"name": "data", "content_type": "block", "config": {"size": "32MiB"}})).await.ok();
+    let patched = client.patch(DATA, json!({"config": {"size": ""}})).await;
+    for answer in [patched, client.put(DATA, json!({"config": {}})).await] {
+        assert_eq!(client.get(DATA).await.ok()["config"], json!({"size": "32MiB"}));
+        assert!(answer.header("warning").contains("keeps its size of 32MiB"), "{answer:?}");
+    }
+}

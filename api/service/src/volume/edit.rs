@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basalt_model::command::VolumeCommand;
-use basalt_model::keys::volume::{ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
+use basalt_model::keys::volume::{SIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, Work};
 use basalt_model::{Command, Fingerprint, PoolName, VolumeId};
@@ -40,18 +40,19 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     let given = body.config.unwrap_or_default();
     let given = if replaces { given } else { spec::merged(&volume.config, given) };
     let kept = || if replaces { String::new() } else { volume.description.clone() };
-    let changed = CustomVolume {
+    let mut changed = CustomVolume {
         config: config::changed(&call.view, given, &volume.config)?,
         description: body.description.unwrap_or_else(kept),
         ..volume.clone()
     };
+    let kept_size = keep_size(&volume, &mut changed);
     let is_resized = changed.size() != volume.size();
     let counts_more = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&changed.config);
     if is_resized || counts_more {
         has_space(&call, &changed).await?;
     }
     can_reserve(&call, &volume, &changed).await?;
-    let warning = unlimited(&call, &changed).filter(|_| is_resized);
+    let warning = unlimited(&call, &changed).filter(|_| is_resized).or(kept_size);
     let update = VolumeCommand::Update {
         id: volume.id,
         expect: call.bound_to(volume.generation),
@@ -61,6 +62,15 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     call.propose(Command::Volume(update)).await?;
     call.happened("storage-volume-updated", url(&volume), Some(&volume.project));
     outcome::warned(outcome::done(), warning)
+}
+
+/// Keeps the size of a disk whose `size` is unset, and returns a warning. It would grow to the default, and never shrink again.
+fn keep_size(present: &CustomVolume, wanted: &mut CustomVolume) -> Option<String> {
+    let is_unset = SIZE.of(&wanted.config).is_none_or(|size| size == 0);
+    let would_grow = present.content == Content::Block && is_unset && wanted.size() > present.size();
+    let size = SIZE.text(&present.config).filter(|_| would_grow)?;
+    wanted.config.insert(SIZE.to_string(), size.to_owned());
+    Some(format!("storage volume {} keeps its size of {size}: a disk always has one", present.name))
 }
 
 /// Returns a warning if nothing keeps the files of a volume within its size.
