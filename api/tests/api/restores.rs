@@ -104,6 +104,106 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     );
 }
 
+/// Creates a project that uses the profiles of the default project, with its own volume `pgdata` if it can have one.
+async fn project(client: &Client, name: &str, has_volumes: bool) {
+    let config = json!({"features.profiles": "false", "features.storage.volumes": has_volumes.to_string()});
+    client.post("/1.0/projects", json!({"name": name, "config": config})).await.ok();
+    if has_volumes {
+        client.post(&format!("{VOLUMES}?project={name}"), json!({"name": "pgdata"})).await.ok();
+    }
+}
+
+/// Imports a file into a project, and returns the warnings.
+async fn import(client: &Client, file: &[u8], project: &str, name: &str) -> String {
+    let url = format!("{INSTANCES}?project={project}");
+    let answer = upload(client, &url, &[("x-lxd-name", name)], Body::from(file.to_vec())).await;
+    let reported = warnings(&answer);
+    client.done(answer).await;
+    reported
+}
+
+#[tokio::test]
+async fn an_import_gets_the_unused_volumes_that_its_original_never_had() {
+    let world = with_target(1).await;
+    let client = world.client();
+    client.post(VOLUMES, json!({"name": "pgdata"})).await.ok();
+    let body = json!({"name": "db", "source": {"type": "none"}, "devices": {"data": mount("pgdata")}});
+    client.done(client.post(INSTANCES, body).await).await;
+    client.done(client.post("/1.0/instances/db/snapshots", json!({"name": "s0"})).await).await;
+    let file = export(client, "/1.0/instances/db").await;
+
+    project(client, "own", true).await;
+    assert_eq!(import(client, &file, "own", "db").await, "");
+    for of in ["db?project=own", "db/snapshots/s0?project=own"] {
+        assert_eq!(volumes(client, of).await, ["pgdata"]);
+    }
+    let reported = import(client, &file, "own", "second").await;
+    assert!(reported.contains("default/pgdata is in use by db"), "{reported}");
+    assert_eq!(volumes(client, "second?project=own").await, [""; 0]);
+
+    // The volume remains the original's while it is detached.
+    client.done(client.put("/1.0/instances/db", json!({"profiles": ["default"]})).await).await;
+    project(client, "sharing", false).await;
+    let id = world.state().volumes.values().find(|volume| volume.project.as_str() == "default").unwrap().id;
+    let ids = format!(r#","volume_ids":["{id}"]"#);
+    let earlier = String::from_utf8(file.clone()).unwrap().replace(&ids, "");
+    assert!(!earlier.contains("volume_ids"), "{earlier}");
+    for (name, file) in [("new", &file[..]), ("earlier", earlier.as_bytes())] {
+        assert!(import(client, file, "sharing", name).await.contains("belongs to the original"));
+        assert_eq!(volumes(client, &format!("{name}?project=sharing")).await, [""; 0]);
+    }
+    // A file without ids proves less: the volume must have been imported into another project.
+    project(client, "other", true).await;
+    assert!(import(client, earlier.as_bytes(), "other", "first").await.contains("left out: device data"));
+    client.delete(&format!("{VOLUMES}/pgdata?project=other")).await.ok();
+    let volume = Body::from(export(client, &format!("{VOLUMES}/pgdata")).await);
+    client.done(upload(client, &format!("{VOLUMES}?project=other"), &[], volume).await).await;
+    assert_eq!(import(client, earlier.as_bytes(), "other", "db").await, "");
+}
+
+#[tokio::test]
+async fn an_inherited_root_disk_is_inherited_again() {
+    let world = with_target(1).await;
+    let client = world.client();
+    let root = |size| json!({"root": {"type": "disk", "path": "/", "pool": "default", "size": size}});
+    let devices = async |of: &str| client.get(&format!("{INSTANCES}/{of}")).await.ok()["devices"].clone();
+    for (name, devices) in [("plain", json!({})), ("sized", root("50MiB"))] {
+        let body = json!({"name": name, "source": {"type": "none"}, "devices": devices});
+        client.done(client.post(INSTANCES, body).await).await;
+    }
+    client.done(client.post("/1.0/instances/plain/snapshots", json!({"name": "s0"})).await).await;
+    let config = json!({"limits.disk": "100MiB", "features.profiles": "true"});
+    client.post("/1.0/projects", json!({"name": "q", "config": config})).await.ok();
+    client.put("/1.0/profiles/default?project=q", json!({"devices": root("30MiB")})).await.ok();
+    for name in ["plain", "sized"] {
+        import(client, &export(client, &format!("{INSTANCES}/{name}")).await, "q", name).await;
+    }
+    assert_eq!(devices("plain?project=q").await, json!({}));
+    assert_eq!(devices("plain/snapshots/s0?project=q").await, json!({}));
+    assert_eq!(devices("sized?project=q").await, root("50MiB"));
+
+    client.put("/1.0/profiles/default", json!({"devices": root("50MiB")})).await.ok();
+    let stored = store(client, "", json!({"name": "plain"})).await;
+    client.put("/1.0/profiles/default", json!({"devices": root("200MiB")})).await.ok();
+    client.done(client.post(&stored, json!({"name": "restored"})).await).await;
+    assert_eq!(devices("restored").await, json!({}));
+
+    // Only the size of a container's current files can be raised to fit.
+    client
+        .done(
+            client.post(INSTANCES, json!({"name": "vm", "type": "virtual-machine", "source": {"type": "none"}})).await,
+        )
+        .await;
+    let (plain, vm) = (export(client, "/1.0/instances/plain").await, export(client, "/1.0/instances/vm").await);
+    client.patch("/1.0/projects/q", json!({"config": {"limits.disk": "1GiB"}})).await.ok();
+    import(client, &plain, "q", "large").await;
+    import(client, &vm, "q", "vm").await;
+    assert_eq!(devices("large?project=q").await, json!({}));
+    for of in ["large/snapshots/s0?project=q", "vm?project=q"] {
+        assert_eq!(devices(of).await, root("200MiB"), "{of}");
+    }
+}
+
 #[tokio::test]
 async fn a_block_volume_in_use_does_not_prevent_a_restore() {
     let world = with_target(1).await;

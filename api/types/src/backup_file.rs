@@ -36,6 +36,13 @@ pub struct Index {
     /// Only in a backup target: when the project was created. It distinguishes projects that have had the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project_created_at: Option<String>,
+    /// The snapshots whose root disk came from a profile, and `""` if that of the instance did. `config` lists it among
+    /// their own devices in any case.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inherited_roots: Vec<String>,
+    /// Identifies the storage volumes that the instance and its snapshots referred to. Earlier releases omit it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volume_ids: Vec<String>,
 }
 
 /// A storage volume that was backed up together with an instance.

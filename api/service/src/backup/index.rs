@@ -1,12 +1,14 @@
 //! The index of a backup file: what LXD, Incus and Basalt have to know to make an instance or a volume of it.
 
+use std::collections::BTreeSet;
+
 use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{instance, volume as keys};
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::{Content, CustomVolume};
-use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp};
+use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp, device};
 use basalt_port::clock;
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::operation::Status;
@@ -30,7 +32,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         status: "Created".into(),
         ..basalt_types::pool::Pool::default()
     };
-    let index = Index {
+    let mut index = Index {
         name,
         backend: pool.kind.as_str().into(),
         pool: pool.name.to_string(),
@@ -41,7 +43,22 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         config: Config { pool: Some(pool_of), ..config },
         volumes: Vec::new(),
         project_created_at: None,
+        inherited_roots: Vec::new(),
+        volume_ids: Vec::new(),
     };
+    if let (Owner::Instance(found), Subject::Instance(spec)) = (owner, &backup.subject) {
+        let snapshots = view.snapshots_of(found.id).filter(|one| ids.contains(&one.id));
+        let mut volumes = BTreeSet::new();
+        for (name, spec) in snapshots.map(|one| (one.name.as_str(), &one.spec)).chain([("", spec.as_ref())]) {
+            if !spec.devices.values().any(device::is_root) {
+                index.inherited_roots.push(name.to_owned());
+            }
+            for (_, disk) in view.volume_disks(&found.project, spec) {
+                volumes.extend(view.volumes_named(&disk.pool, &found.project, &disk.volume).map(|volume| volume.id));
+            }
+        }
+        index.volume_ids = volumes.iter().map(ToString::to_string).collect();
+    }
     (index, ids)
 }
 

@@ -7,6 +7,7 @@
 //! Nothing in the file is trusted: anybody may have written it.
 
 pub mod owner;
+mod root;
 mod translate;
 pub mod volumes;
 
@@ -77,8 +78,11 @@ pub(crate) fn separated(
     let view = &call.view;
     let is_second = is_second(view, &wanted, index);
     let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
+    root::inherit(view, index, &mut instance, &mut snapshots);
     warnings.extend(reported(if is_second {
-        shared_volumes::detach_all(view, &mut instance, &mut snapshots, own)
+        shared_volumes::detach_all(view, &mut instance, &mut snapshots, own, |found| {
+            volumes::is_other(view, index, found)
+        })
     } else {
         shared_volumes::detach_taken(view, &mut instance)
     }));

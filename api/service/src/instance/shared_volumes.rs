@@ -18,23 +18,35 @@ const NAMED: usize = 5;
 const WARNINGS: usize = 20;
 
 /// Takes all volumes from an instance that comes back beside its original, and from its snapshots, which would attach them
-/// again when they are restored. The devices in `own` stay. Returns what was left out.
+/// again when they are restored. The devices in `own` stay, and so do unused volumes that are not the original's
+/// (`is_other`). Returns what was left out.
 pub(crate) fn detach_all(
     view: &StateView,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
     own: &[String],
+    is_other: impl Fn(&CustomVolume) -> bool,
 ) -> Vec<String> {
     let mut left_out = Vec::new();
+    let new = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
             if own.contains(&device) {
                 continue;
             }
+            // Volumes of this name on any member count: the instance may move.
+            let named: Vec<&CustomVolume> = view.volumes_named(&pool, &new.project, &volume).collect();
+            let why = if named.is_empty() || !named.iter().all(|found| is_other(found)) {
+                "belongs to the original instance".to_owned()
+            } else if let Some(users) = names(&new, named.iter().flat_map(|found| view.instances_with(found))) {
+                format!("is in use by {users}")
+            } else {
+                continue;
+            };
             detach(view, &instance.project, spec, &device);
             left_out.push(format!(
-                "device {device}: storage volume {pool}/{volume} belongs to the original instance. Restore or copy the \
-                 volume under a new name, and attach that"
+                "device {device}: storage volume {pool}/{volume} {why}. Restore or copy the volume under a new name, and \
+                 attach that"
             ));
         }
     }

@@ -154,7 +154,7 @@ fn macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
 }
 
 /// Whether a device is the root disk of another server, whatever its pool is called.
-fn is_root(properties: &Map) -> bool {
+pub(super) fn is_root(properties: &Map) -> bool {
     disk::TYPE.text(properties) == Some("disk") && disk::PATH.text(properties) == Some("/")
 }
 

@@ -1,9 +1,10 @@
-//! Finds the member that has the storage volumes of an instance in a backup file. The stock clients cannot name one.
+//! Finds the storage volumes of an instance in a backup file.
 
+use basalt_model::volume::{CustomVolume, Origin};
 use basalt_model::{MemberName, NodeId, PoolName, ProjectName, StateView, VolumeName, keys};
 use basalt_types::backup_file::Index;
 
-/// A member that has all of the instance's volumes that still exist: `me` if it is one.
+/// A member that has all of the instance's volumes that still exist: `me` if it is one. The stock clients cannot name one.
 pub fn with_volumes(view: &StateView, project: &ProjectName, index: &Index, me: NodeId) -> Option<MemberName> {
     let owners = index.config.container.as_ref()?.devices.values().filter_map(|device| {
         let pool = PoolName::new(keys::disk::POOL.text(device)?).ok()?;
@@ -15,4 +16,23 @@ pub fn with_volumes(view: &StateView, project: &ProjectName, index: &Index, me: 
     let owners = owners.reduce(|all, next| all.into_iter().filter(|owner| next.contains(owner)).collect())?;
     let owner = owners.iter().find(|owner| **owner == me).or(owners.first())?;
     view.members.get(owner).map(|member| member.name.clone())
+}
+
+/// Whether a volume is provably not one of those that the saved instance had, or that it can attach now.
+pub(super) fn is_other(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
+    let Some(saved) = &index.config.container else { return false };
+    // A project that is gone may have used the volumes of the default project.
+    let is_apart =
+        |project: &ProjectName| view.projects.contains_key(project) && view.volume_project(project) != volume.project;
+    let was_other = if index.volume_ids.is_empty() {
+        volume.origin == Origin::External && ProjectName::new(index.project()).is_ok_and(|project| is_apart(&project))
+    } else {
+        // A move gives a volume a new id.
+        let was_moved = matches!(&volume.origin, Origin::Copy(copy) if copy.moves);
+        !was_moved && !index.volume_ids.contains(&volume.id.to_string())
+    };
+    let key = keys::instance::VOLATILE_UUID.name();
+    let uuid = saved.config.get(key);
+    let mut originals = view.instances.values().filter(|found| uuid.is_some() && found.spec.config.get(key) == uuid);
+    was_other && originals.all(|original| is_apart(&original.project))
 }

@@ -1,0 +1,48 @@
+//! Lets an imported instance inherit its root disk from its profiles, if it did so when it was saved.
+
+use basalt_model::instance::{Instance, Kind, Spec};
+use basalt_model::keys::disk;
+use basalt_model::snapshot::Snapshot;
+use basalt_model::volume::DISK_SIZE;
+use basalt_model::{ProjectName, StateView};
+use basalt_types::Devices;
+use basalt_types::backup_file::Index;
+
+use super::translate::is_root;
+
+/// Removes the root devices that only stand in for those of profiles. `snapshots` are in the order of the index.
+pub(super) fn inherit(view: &StateView, index: &Index, instance: &mut Instance, snapshots: &mut [Snapshot]) {
+    // Files of LXD and Incus list an inherited root disk only among the expanded devices.
+    let was_inherited = |name: &str, own: &Devices, expanded: &Devices| {
+        index.inherited_roots.iter().any(|listed| listed == name)
+            || (!own.values().any(is_root) && expanded.values().any(is_root))
+    };
+    if index.config.container.as_ref().is_some_and(|found| was_inherited("", &found.devices, &found.expanded_devices)) {
+        // The restore raises the size if the files need more.
+        let may_shrink = instance.spec.kind == Kind::Container;
+        uncover(view, &instance.project, &mut instance.spec, may_shrink);
+    }
+    for (name, snapshot) in index.snapshots.iter().zip(snapshots) {
+        let known = index.config.snapshots.iter().find(|known| known.name == *name);
+        if known.is_some_and(|known| was_inherited(name, &known.devices, &known.expanded_devices)) {
+            uncover(view, &instance.project, &mut snapshot.spec, false);
+        }
+    }
+}
+
+/// Removes the root device of `spec` if a profile has one in the same pool, and that is large enough.
+fn uncover(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
+    let Some((name, saved)) = view.root_device(project, spec) else { return };
+    let mut bare = spec.clone();
+    bare.devices.remove(&name);
+    let Some((_, offered)) = view.root_device(project, &bare) else { return };
+    let without_size = match spec.kind {
+        Kind::Container => u64::MAX,
+        Kind::VirtualMachine => DISK_SIZE,
+    };
+    let size = disk::SIZE.of(&offered).filter(|size| *size > 0).unwrap_or(without_size);
+    let fits = may_shrink || disk::SIZE.of(&saved).is_none_or(|saved| saved <= size);
+    if fits && disk::POOL.text(&offered) == disk::POOL.text(&saved) {
+        *spec = bare;
+    }
+}
