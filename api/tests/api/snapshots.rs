@@ -157,3 +157,38 @@ async fn a_restore_that_fails_says_so_and_changes_nothing() {
         assert_eq!(after[field], before[field], "{field}");
     }
 }
+
+#[tokio::test]
+async fn a_restore_keeps_backups_and_standby_copies_as_they_are() {
+    const C1: &str = "/1.0/instances/c1";
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create("c1", false).await;
+    client.patch(C1, json!({"config": {"backups.schedule": "@weekly", "replication.interval": "5m"}})).await.ok();
+    take(&world, json!({"name": "s0"})).await;
+    let profile = json!({"name": "safe", "config": {"replication.targets": "1"}});
+    client.post("/1.0/profiles", profile).await.ok();
+    let config = json!({"backups.schedule": "@daily", "replication.failover": "true"});
+    client.done(client.put(C1, json!({"config": config, "profiles": ["default", "safe"]})).await).await;
+    client.done(client.put(C1, json!({"restore": "s0"})).await).await;
+    let one = client.get(C1).await.ok();
+    assert_eq!(one["profiles"], json!(["default"]));
+    let keys = ["backups.schedule", "replication.failover", "replication.targets", "replication.interval"];
+    assert_eq!(keys.map(|key| one["expanded_config"][key].as_str()), [Some("@daily"), Some("true"), Some("1"), None]);
+}
+
+#[tokio::test]
+async fn a_restore_names_the_volumes_that_it_detaches() {
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create("c1", false).await;
+    for name in ["old", "new"] {
+        client.post("/1.0/storage-pools/default/volumes/custom", json!({"name": name})).await.ok();
+        let device = json!({"type": "disk", "pool": "default", "source": name, "path": format!("/{name}")});
+        take(&world, json!({"name": format!("before-{name}")})).await;
+        client.patch("/1.0/instances/c1", json!({"devices": {name: device}})).await.ok();
+    }
+    let ended = client.done(client.put("/1.0/instances/c1", json!({"restore": "before-new"})).await).await;
+    let warnings = json!(ended.metadata)["warnings"].to_string();
+    assert!(warnings.contains("default/new was detached") && !warnings.contains("default/old"), "{warnings}");
+}

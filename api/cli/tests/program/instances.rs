@@ -100,3 +100,11 @@ fn a_copy_that_does_not_last_is_announced() {
     assert!(warned(&["copy", "brief"]));
     assert!(!warned(&["copy", "brief", "--ephemeral"]) && !warned(&["copy", "running"]));
 }
+
+#[test]
+fn a_snapshot_without_the_attached_volumes_is_not_restored_with_volumes() {
+    let running = Running::start(true);
+    let refused = text(&running.run(&["snapshot", "restore", "imported", "s1", "--with-volumes"]).stderr);
+    assert!(refused.contains("fast/data has no snapshot that was taken with imported/s1"), "{refused}");
+    assert!(running.requests().iter().all(|(method, ..)| method == "GET"));
+}

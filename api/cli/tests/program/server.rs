@@ -335,6 +335,11 @@ fn object(path: &str) -> Option<Value> {
         "/1.0/instances/running" => {
             json!({"name": "running", "status_code": 103, "config": {}, "devices": lan, "expanded_devices": lan})
         }
+        "/1.0/instances/imported" => {
+            let devices = json!({"data": {"type": "disk", "pool": "fast", "source": "data", "path": "/srv"}});
+            json!({"name": "imported", "status_code": 102, "expanded_devices": devices})
+        }
+        "/1.0/instances/imported/snapshots/s1" => json!({"name": "s1"}),
         "/1.0/instances/saved" => json!({"name": "saved", "status_code": 102, "stateful": true}),
         "/1.0/instances/brief" => json!({"name": "brief", "status_code": 103, "ephemeral": true}),
         "/1.0/instances/calm-otter" => json!({"name": "calm-otter", "status_code": 102, "ephemeral": true}),

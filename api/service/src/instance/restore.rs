@@ -1,7 +1,10 @@
 //! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
-//! been deleted since: it is left out, and the operation says so.
+//! been deleted since: it is left out, and the operation says so. Backups and standby copies go on as they are now.
+
+use std::collections::BTreeSet;
 
 use basalt_model::command::InstanceCommand;
+use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
 use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
@@ -43,6 +46,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         spec.config
             .insert(keys::VOLATILE_LAST_STATE_MEMORY.to_string(), memory.map_or_else(String::new, |m| m.to_string()));
     }
+    let warnings = detached(&call.view, instance, &spec);
     let command = InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec: Box::new(spec), stop: KILL };
     call.propose(Command::Instance(command)).await?;
     let new = New { ..call.instance_operation("Restoring snapshot", instance) };
@@ -62,6 +66,9 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
             None => return Err(Error::Refused("the instance was deleted meanwhile".into())),
         };
         wait::restored(&call.tasks, id, request, phase).await?;
+        if !warnings.is_empty() {
+            handle.metadata("warnings", json!(warnings));
+        }
         if memory.is_some() && phase == Phase::Stopped {
             start(&call, id).await?;
         }
@@ -78,8 +85,8 @@ async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
     wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::not_started)
 }
 
-/// Returns the spec of the snapshot, except for what must not change: the kind, the origin and the current pool. Also
-/// returns what was left out of it because it no longer exists.
+/// Returns the spec of the snapshot, except for what must not change: the kind, the origin, the current pool and the
+/// protection of the data. Also returns what was left out of it because it no longer exists.
 fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<String>) {
     let (project, present) = (&instance.project, &instance.spec);
     let mut spec = Spec { kind: present.kind, origin: present.origin.clone(), ..wanted.spec.clone() };
@@ -95,5 +102,34 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
     }
     let devices = lost_devices(view, project, &spec);
     spec.devices.retain(|name, _| !devices.contains_key(name));
+    keep_protection(view, instance, &mut spec);
     (spec, reported(&profiles, &devices))
+}
+
+/// Keeps the current settings for backups and standby copies: nobody would notice that a restore has ended them.
+fn keep_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
+    let protects = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
+    spec.config.retain(|key, _| !protects(key));
+    let inherited = view.expanded_config(&instance.project, spec);
+    for (key, value) in view.expanded_config(&instance.project, &instance.spec) {
+        // A value may come from a profile that the snapshot does not have.
+        if protects(&key) && (instance.spec.config.contains_key(&key) || inherited.get(&key) != Some(&value)) {
+            spec.config.insert(key, value);
+        }
+    }
+}
+
+/// Returns a warning for each storage volume that the instance has now, and does not have with `spec`.
+fn detached(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<String> {
+    let volumes = |spec: &Spec| -> BTreeSet<String> {
+        let devices = view.expanded_devices(&instance.project, spec);
+        let named = devices.values().filter_map(|properties| {
+            let Device::Volume(disk) = device::parse(properties).ok()? else { return None };
+            Some(format!("{}/{}", disk.pool, disk.volume))
+        });
+        named.collect()
+    };
+    let warning = |name| format!("storage volume {name} was detached: the snapshot does not have it");
+    let kept = volumes(spec);
+    volumes(&instance.spec).into_iter().filter(|name| !kept.contains(name)).map(warning).collect()
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
+use basalt_types::Map;
 use basalt_types::instance::Instance;
 use basalt_types::volume::{Snapshot, Volume};
 use time::OffsetDateTime;
@@ -29,19 +30,33 @@ fn is_false(value: &str) -> bool {
     matches!(value.to_lowercase().as_str(), "false" | "no" | "off" | "0")
 }
 
-/// Returns the volumes of a snapshot that still exist.
-async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Vec<Attached>> {
-    let root = client.snapshot(&instance.name, name).await?.value;
+/// Returns the pool and name of each storage volume, and whether all its devices have `backup=false`.
+fn volumes_among(devices: &BTreeMap<String, Map>) -> BTreeMap<(&String, &str), bool> {
     let mut volumes = BTreeMap::new();
-    for device in root.expanded_devices.values() {
+    for device in devices.values() {
         let (Some(pool), Some(source)) = (device.get("pool"), device.get("source")) else { continue };
         let volume = source.split_once('/').map_or(source.as_str(), |(volume, _)| volume);
 
         *volumes.entry((pool, volume)).or_insert(true) &= device.get("backup").is_some_and(|value| is_false(value));
     }
+    volumes
+}
+
+/// Returns a volume that the instance has now, and that is not among the devices of a snapshot.
+async fn attached_later(client: &Client, instance: &Instance, name: &str) -> Result<Option<String>> {
+    let root = client.snapshot(&instance.name, name).await?.value;
+    let then = volumes_among(&root.expanded_devices);
+    let mut now = volumes_among(&instance.expanded_devices).into_iter();
+    let later = now.find(|(key, is_excluded)| !is_excluded && !then.contains_key(key));
+    Ok(later.map(|((pool, volume), _)| format!("{pool}/{volume}")))
+}
+
+/// Returns the volumes of a snapshot that still exist.
+async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Vec<Attached>> {
+    let root = client.snapshot(&instance.name, name).await?.value;
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let mut all = Vec::new();
-    for ((pool, volume), is_excluded) in volumes {
+    for ((pool, volume), is_excluded) in volumes_among(&root.expanded_devices) {
         let path = Path::volumes(pool).segment(volume).with_some("target", member);
         let found: Volume = match client.get(path.clone()).await {
             Err(error) if error.is_not_found() => continue,
@@ -77,7 +92,12 @@ pub(super) async fn restore(
     };
     let (restored, kept): (Vec<_>, Vec<_>) =
         volumes.iter().partition(|volume| with_volumes && volume.snapshot.is_some());
-    if let Some(Attached { name: volume, .. }) = kept.iter().find(|volume| with_volumes && !volume.is_excluded) {
+    let mut missing = kept.iter().find(|volume| with_volumes && !volume.is_excluded).map(|volume| volume.name.clone());
+    if with_volumes && restored.is_empty() && missing.is_none() {
+        // An import removes the devices of volumes from the snapshots.
+        missing = attached_later(client, &found, name).await?;
+    }
+    if let Some(volume) = missing {
         bail!("storage volume {volume} has no snapshot that was taken with {instance}/{name}: omit --with-volumes");
     }
     // The server would refuse the following too, but only after the instance has been stopped.
