@@ -7,7 +7,7 @@ use crate::instance::{Instance, Intent, Phase, Placement};
 use crate::member::Health;
 use crate::network::nic::fixed;
 use crate::pool::PoolStatus;
-use crate::volume::{COLLECTION, Origin};
+use crate::volume::{COLLECTION, CustomVolume, Origin};
 use crate::warning::{Cause, Kind, Status, Warning};
 use crate::{ClusterState, NodeId, Timestamp, WarningId};
 
@@ -61,12 +61,30 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         let (project, entity) = (Some(volume.project.clone()), format!("/1.0/{COLLECTION}/{}", volume.path()));
         let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
         let (name, pool, member) = (&volume.name, &volume.pool, &member.name);
+        let what = original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
         let message = format!(
-            "Storage volume {name} has the disk that an instance had on {member} before another member took over: look for \
+            "Storage volume {name} has {what} as it was on {member} before another member took over: look for \
              missing data, then use `basalt storage volume delete {pool} {name}`"
         );
         found.insert(cause, message);
     }
+}
+
+/// Describes what a kept disk belonged to. Only its name says so, which is ambiguous if an instance and a volume share one.
+fn original(state: &ClusterState, kept: &CustomVolume) -> Option<String> {
+    let (name, _) = kept.name.as_str().rsplit_once("-lost-")?;
+    let is_root = state
+        .instances
+        .values()
+        .any(|one| one.name.as_str() == name && state.volume_project(&one.project) == kept.project);
+    let mut volumes = state.volumes.values().filter(|one| one.pool == kept.pool && one.project == kept.project);
+    let Some(volume) = volumes.find(|one| one.name.as_str() == name) else {
+        return is_root.then(|| format!("the root disk of instance {name}"));
+    };
+    // The users of this project see the warning, and must not learn of the instances of others.
+    let user = state.instances_with(volume).find(|user| user.project == kept.project);
+    let of = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
+    (!is_root).then(|| format!("volume {name}{of}"))
 }
 
 /// Adds scheduled backups that have failed, and those that could not be restored.

@@ -228,6 +228,28 @@ fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
 }
 
 #[test]
+fn the_warning_about_a_kept_disk_says_whose_it_was() {
+    let mut world = World::new();
+    let mut db = testing::instance("db");
+    let disk = testing::map(&[("type", "disk"), ("pool", "p"), ("source", "pgdata"), ("path", "/srv")]);
+    db.spec.devices.insert("data".into(), disk);
+    world.0.instances.insert(db.id, db);
+    let data = testing::volume("p", "pgdata");
+    world.0.volumes.insert(data.id, data);
+    for (name, what) in [
+        ("db-lost-1", "the root disk of instance db"),
+        ("pgdata-lost-1", "volume pgdata of instance db"),
+        ("renamed", "a root disk or volume"),
+    ] {
+        let volume = CustomVolume { origin: volume::Origin::Abandoned, ..testing::volume("p", name) };
+        world.0.volumes.insert(volume.id, volume);
+        let mut all = causes(&world.0, &[], Timestamp(9)).into_iter();
+        let (_, message) = all.find(|(cause, _)| cause.entity.ends_with(name)).unwrap();
+        assert!(message.contains(what), "{message}");
+    }
+}
+
+#[test]
 fn only_decisions_of_the_last_round_count() {
     let mut world = copied();
     world.ok(guard("a", 1));

@@ -54,6 +54,12 @@ impl<'a> Names<'a> {
 
     /// Returns the backup with this name.
     pub(super) fn exact(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
+        if !self.all.iter().any(|backup| is_called(backup, name))
+            && let Ok(newest) = choose(self.all.iter().filter(|backup| is_of(backup, name)), name, project)
+        {
+            let example = self.label(newest);
+            bail!("{name} is not the ID of a backup: specify one from `basalt backup list`, such as {example}");
+        }
         choose(self.all.iter().filter(|backup| is_called(backup, name)), name, project)
     }
 }
@@ -167,7 +173,8 @@ mod tests {
         let of = |name: &str| names.newest(name, "default").ok().map(|found| found.id.as_str());
         assert_eq!([of("p/v"), of("p/v/20261101-010203"), of("p/v/20261102-010203")], [None, None, Some("d.2")]);
         assert_eq!([of("p/v@m1"), of("p/v@m2"), of("p/v@aaaaaaaa")], [Some("d.2"), Some("c.1"), Some("0-aaaaaaaa.1")]);
-        assert!(names.exact("p/v@m2", "default").is_err(), "a deletion needs the time");
+        let why = names.exact("p/v@m2", "default").unwrap_err().to_string();
+        assert!(why.contains("such as p/v@m2/20261101-010203"), "a deletion needs the time: {why}");
         assert_eq!(Names::of(&all[..1]).label(&all[0]), "p/v/20261101-010203");
     }
 }
