@@ -58,7 +58,7 @@ pub struct Context {
     pub supervisor: Supervisor,
     pub clock: Clock,
     pub metrics: Metrics,
-    pub paused: Paused,
+    pub paused: Arc<Paused>,
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
     pub guarded: Guarded,

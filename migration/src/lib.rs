@@ -21,7 +21,7 @@ pub mod failover;
 pub mod lease;
 pub mod metrics;
 pub mod pause;
-mod pause_lock;
+pub mod pause_lock;
 mod precopy;
 pub mod source;
 pub mod standby;

@@ -1,9 +1,15 @@
 //! Locks that let one task at a time pause and resume a VM: a disk copy, or a live migration.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use basalt_driver::Error;
 use basalt_model::InstanceId;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// Limits the wait for a guest, so that a command does not run long after its user has given up.
+const LONGEST_WAIT: Duration = Duration::from_secs(120);
 
 /// VMs with a disk copy in progress.
 #[derive(Debug, Default)]
@@ -21,6 +27,30 @@ impl Paused {
             let _ = all.wait_for(|all| !all.contains(&id)).await;
         }
         PauseGuard(self, id)
+    }
+
+    /// Runs `attempt`, which enters a guest, and repeats it after a pause that this member has caused. It does not wait
+    /// beforehand: a migration holds the lock while its guest runs.
+    pub async fn enter<T, F>(&self, id: InstanceId, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut all = self.0.subscribe();
+        let deadline = Instant::now() + LONGEST_WAIT;
+        loop {
+            all.mark_unchanged();
+            let entered = attempt().await;
+            let is_frozen = matches!(&entered, Err(Error::Step { doing: "enter", detail, .. }) if detail.starts_with("it is frozen"));
+            // A pause may also have ended during the attempt.
+            if !is_frozen || !(self.contains(id) || all.has_changed().unwrap_or(false)) {
+                return entered;
+            }
+            let resumed = async { all.wait_for(|all| !all.contains(&id)).await.is_ok() };
+            if Instant::now() >= deadline || timeout_at(deadline, resumed).await.is_err() {
+                let detail = "it is still paused for a snapshot, backup or migration; try again later".into();
+                return Err(Error::Step { id, doing: "enter", detail, source: None });
+            }
+        }
     }
 }
 

@@ -5,8 +5,14 @@
 use std::sync::Arc;
 
 use basalt_controller::Controller;
+use basalt_controller::backup_schedule::BackupSchedule;
+use basalt_controller::network::Findings;
 use basalt_controller::warnings::ClusterWarnings;
-use basalt_model::command::{InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand};
+use basalt_model::backup_target::BackupTarget;
+use basalt_model::command::{
+    BackupTargetCommand, InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand,
+};
+use basalt_model::generation::Expect;
 use basalt_model::instance::{self, Instance, Phase};
 use basalt_model::member::Health;
 use basalt_model::project::Project;
@@ -14,7 +20,8 @@ use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
 use basalt_model::volume::{CustomVolume, Report};
 use basalt_model::warning::Status;
 use basalt_model::{
-    Cluster, Command, Epoch, Generation, NodeId, ProjectName, SnapshotId, SnapshotName, Timestamp, testing,
+    Cluster, Command, Epoch, Generation, NodeId, ProjectName, ProposeError, Rejected, SnapshotId, SnapshotName,
+    Timestamp, testing,
 };
 use basalt_raft::testing::LocalCluster;
 use basalt_runtime::clock::Clock;
@@ -43,8 +50,14 @@ fn report(volume: &CustomVolume, report: Report) -> Command {
 
 /// Returns the open warnings after a pass of the leader.
 async fn warnings(cluster: &Arc<LocalCluster>) -> String {
+    warnings_with(cluster, watch::channel(Findings::new()).1).await
+}
+
+async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<Findings>) -> String {
     let networks = watch::channel(Default::default()).1;
-    ClusterWarnings { cluster: cluster.clone(), networks, clock: Clock::default() }.pass(&cluster.view()).await;
+    ClusterWarnings { cluster: cluster.clone(), networks, backups, clock: Clock::default() }
+        .pass(&cluster.view())
+        .await;
     let view = cluster.view();
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     open.map(|warning| format!("{}: {}", warning.cause.entity, warning.message)).collect::<Vec<_>>().join("\n")
@@ -121,4 +134,26 @@ async fn a_failed_snapshot_is_reported_until_one_succeeds() {
     assert!(warnings(&cluster).await.contains("no space"));
     cluster.apply(&report(&volume, Report::Taken { snapshot: request("snap1"), size: 0 })).unwrap();
     assert_eq!(warnings(&cluster).await, "");
+}
+
+#[tokio::test]
+async fn a_backup_that_is_postponed_for_an_hour_is_reported_until_it_begins() {
+    let (cluster, _) = cluster(&[], &[("backups.target", "nas")]);
+    let config = testing::map(&[("path", "/srv/backups"), ("schedule", "@daily")]);
+    let backup_target = Box::new(BackupTarget { config, ..testing::backup_target("nas") });
+    cluster.apply(&Command::BackupTarget(BackupTargetCommand::Put { backup_target, expect: Expect::Absent })).unwrap();
+    let mut schedule = BackupSchedule::new(cluster.clone(), Clock::default());
+    for (minute, is_overdue) in [(0, false), (59, false), (60, true), (61, true)] {
+        let busy = ProposeError::Rejected(Rejected::Busy("it is being moved".into()));
+        cluster.fail_next(|command: &Command| matches!(command, Command::BackupTarget(_)), busy);
+        schedule.request_due(&cluster.view(), minute, minute).await;
+        let reported = warnings_with(&cluster, schedule.overdue()).await;
+        assert_eq!(
+            reported.contains("The backup to nas is overdue: it is being moved"),
+            is_overdue,
+            "{minute}: {reported}"
+        );
+    }
+    schedule.request_due(&cluster.view(), 62, 62).await;
+    assert_eq!(warnings_with(&cluster, schedule.overdue()).await, "");
 }

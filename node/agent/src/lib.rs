@@ -41,6 +41,7 @@ use basalt_driver::{Drivers, InstanceDriver};
 use basalt_migration::failover::fencing;
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::Guard;
+use basalt_migration::pause_lock::Paused;
 use basalt_migration::source::vm;
 use basalt_migration::vm_transport::VmTransport;
 use basalt_model::network::Network;
@@ -81,6 +82,7 @@ pub struct Context {
     pub samples: Arc<Samples>,
     /// When guests that other members may take over have to end, and who sees to it.
     pub leases: Arc<Leases>,
+    pub paused: Arc<Paused>,
     pub guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,

@@ -45,7 +45,7 @@ pub(crate) fn context(ctx: &Context) -> basalt_migration::Context {
         supervisor: ctx.supervisor.clone(),
         clock: ctx.clock.clone(),
         metrics: ctx.metrics.migration.clone(),
-        paused: Default::default(),
+        paused: ctx.paused.clone(),
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
         guarded: Default::default(),

@@ -4,7 +4,8 @@
 //! **Invariants.** As with scheduled snapshots, a backup's id is derived from the volume, the target and the minute, so
 //! there are no duplicates. A failed backup is requested again after an hour. A backup that was missed because there
 //! was no leader runs later: otherwise a host that is powered off every night would never have any. So does one that is
-//! due while its instance is migrating, or while the log accepts no requests.
+//! due while its instance is migrating, or while the log accepts no requests. After an hour, that raises a
+//! warning.
 //!
 //! Restricted projects are backed up, too: see [`are_blocked`].
 
@@ -18,6 +19,7 @@ use basalt_backup::leftovers::leftovers;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
+use basalt_model::warning::{Cause, Kind};
 use basalt_model::{
     BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
     restriction,
@@ -25,13 +27,17 @@ use basalt_model::{
 use basalt_runtime::clock::Clock;
 use basalt_scheduler::calendar;
 use basalt_scheduler::snapshot_schedule::{MINUTE, id};
+use tokio::sync::watch;
 
+use crate::network::Findings;
 use crate::{Controller, Wake};
 
 /// Time between two checks for a new minute.
 const PERIOD: Duration = Duration::from_secs(5);
 /// Seconds until a backup that has failed is requested again.
 const RETRY: u64 = 3600;
+/// Minutes after which a backup that cannot begin raises a warning.
+const OVERDUE: u64 = 60;
 /// Number of minutes in which a new leader looks for backups that were missed: a week.
 const LOOK_BACK: u64 = 7 * 24 * 60;
 /// Seconds that a trial restore may take, in any case: a week.
@@ -51,35 +57,50 @@ pub struct BackupSchedule {
     is_new: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     put_off: BTreeMap<Key, u64>,
+    overdue: watch::Sender<Findings>,
 }
 
 impl BackupSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
         let done = clock.now().0 / MINUTE;
-        BackupSchedule { cluster, clock, done, is_new: false, put_off: BTreeMap::new() }
+        BackupSchedule { cluster, clock, done, is_new: false, put_off: BTreeMap::new(), overdue: Default::default() }
+    }
+
+    /// Returns the warnings about backups that have been postponed for too long.
+    pub fn overdue(&self) -> watch::Receiver<Findings> {
+        self.overdue.subscribe()
     }
 
     /// Requests the backups that have fallen due between these minutes, and those that were put off.
-    async fn request_due(&mut self, view: &StateView, first: u64, now: u64) {
+    pub async fn request_due(&mut self, view: &StateView, first: u64, now: u64) {
         let put_off = std::mem::take(&mut self.put_off);
         let since = |key: &Key| put_off.get(key).copied().unwrap_or(first);
+        let mut overdue = Findings::new();
         for (key, begin) in due(view, since, now) {
-            match self.cluster.propose(Command::BackupTarget(begin)).await {
+            let why = match self.cluster.propose(Command::BackupTarget(begin)).await {
                 Ok(_) => continue,
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
                     tracing::info!(%why, "scheduled backup postponed");
+                    why.to_string()
                 }
                 Err(ProposeError::Rejected(why)) => {
                     tracing::info!(%why, "scheduled backup skipped");
                     continue;
                 }
                 // If it has begun nevertheless, it is not due any more.
-                Err(error) => tracing::warn!(%error, "cannot propose a scheduled backup; trying again"),
-            }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot propose a scheduled backup; trying again");
+                    error.to_string()
+                }
+            };
             let since = since(&key);
+            if let Some(cause) = overdue_cause(view, &key, since, now) {
+                overdue.insert(cause, format!("The backup to {} is overdue: {why}", key.1));
+            }
             self.put_off.insert(key, since);
         }
+        self.overdue.send_replace(overdue);
     }
 }
 
@@ -110,6 +131,7 @@ impl Controller for BackupSchedule {
         let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
         self.done = self.done.max(over);
         self.put_off.clear();
+        self.overdue.send_replace(Findings::new());
     }
 }
 
@@ -128,6 +150,19 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Bac
         wanted((volume.id, instance::BACKUPS_TARGET.of(&config)?), instance::BACKUPS_SCHEDULE.of(&config))
     });
     due.collect()
+}
+
+/// Returns the cause that a failed backup has, if this one was already due [`OVERDUE`] minutes ago.
+fn overdue_cause(view: &StateView, key: &Key, since: u64, now: u64) -> Option<Cause> {
+    let volume = view.volume(key.0)?;
+    let schedule = instance::BACKUPS_SCHEDULE.of(&volume.config());
+    request(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE)?))?;
+    Some(Cause {
+        kind: Kind::BackupFailure,
+        project: Some(volume.project().clone()),
+        entity: volume.path(),
+        node: None,
+    })
 }
 
 /// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup

@@ -25,6 +25,8 @@ pub struct ClusterWarnings {
     pub cluster: Arc<dyn Cluster>,
     /// Problems found by the network controller.
     pub networks: watch::Receiver<Findings>,
+    /// Scheduled backups that are overdue.
+    pub backups: watch::Receiver<Findings>,
     pub clock: Clock,
 }
 
@@ -35,6 +37,11 @@ impl Controller for ClusterWarnings {
             let at = self.clock.now();
             let mut found = warning::causes(view, &self.cluster.standing().voters, at);
             found.extend(schedule_warnings::causes(view, at));
+            for (cause, message) in self.backups.borrow().iter() {
+                // The last backup may have failed, too.
+                let both = found.get(cause).map(|failed| format!("{failed}; {message}"));
+                found.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
+            }
             found.extend(self.networks.borrow().clone());
             // A removed member can no longer resolve its own warnings.
             let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_agent::guest::files::NodeFiles;
 use basalt_driver::Drivers;
+use basalt_migration::pause_lock::Paused;
 use basalt_model::Cluster;
 use basalt_model::instance::Kind;
 use basalt_port::PortError;
@@ -28,9 +29,9 @@ pub struct AllFiles {
 }
 
 impl AllFiles {
-    pub fn new(containers: NodeFiles) -> Self {
+    pub fn new(containers: NodeFiles, paused: Arc<Paused>) -> Self {
         let (cluster, drivers) = (containers.cluster.clone(), containers.drivers.clone());
-        let vms = ServedFiles(Agents { cluster, drivers });
+        let vms = ServedFiles(Agents { cluster, drivers, paused });
         Self { containers, vms }
     }
 
@@ -59,6 +60,7 @@ impl AllFiles {
 struct Agents {
     cluster: Arc<dyn Cluster>,
     drivers: Drivers,
+    paused: Arc<Paused>,
 }
 
 #[async_trait]
@@ -72,7 +74,7 @@ impl FileServers for Agents {
         let files = self.drivers.of(instance).and_then(|driver| driver.files());
         let files =
             files.ok_or_else(|| PortError::Invalid("this kind of instance does not support file access".into()))?;
-        Ok(Box::new(files.sftp(id).await.map_err(guests::error)?))
+        Ok(Box::new(self.paused.enter(id, || files.sftp(id)).await.map_err(guests::error)?))
     }
 }
 

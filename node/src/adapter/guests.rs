@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
+use basalt_migration::pause_lock::Paused;
 use basalt_model::instance::{Engine, ScreenProtocol};
 use basalt_model::microvm::REMEDY;
 use basalt_model::{Cluster, InstanceId};
@@ -16,6 +17,7 @@ use basalt_step::user_error::{answer, own_paths, plain};
 pub struct NodeGuests {
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
+    pub paused: Arc<Paused>,
 }
 
 impl NodeGuests {
@@ -102,7 +104,8 @@ impl Guests for NodeGuests {
             gid: request.gid,
             terminal: request.terminal,
         };
-        self.access(id)?.exec(id, request).await.map(opened).map_err(error)
+        let access = self.access(id)?;
+        self.paused.enter(id, || access.exec(id, request.clone())).await.map(opened).map_err(error)
     }
 
     async fn console(&self, id: InstanceId) -> Result<Opened, PortError> {

@@ -12,6 +12,7 @@ use basalt_backup::targets::BackupTargets;
 use basalt_controller::health::Heartbeats;
 use basalt_driver::Drivers;
 use basalt_lxd_migration::{NodeMigrations, Rsync};
+use basalt_migration::pause_lock::Paused;
 use basalt_model::Cluster;
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
@@ -89,8 +90,9 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let tasks = tasks((&cluster, &pools, &peers), &image_cache, &remotes, shutdown);
+    let paused = Arc::new(Paused::default());
     let ports = Ports {
-        guests: Arc::new(NodeGuests { cluster: cluster.clone(), drivers: engine.drivers.clone() }),
+        guests: guests(&cluster, &engine.drivers, &paused),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
         volumes: volumes(&cluster, &peers, &pools, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
@@ -101,7 +103,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
             pools: pools.clone(),
             incoming_volumes: incoming_volumes.clone(),
         }),
-        files: files(&cluster, &pools, &engine.drivers),
+        files: files(&cluster, &pools, &engine.drivers, &paused),
         telemetry: telemetry.clone(),
         diagnostics: Arc::new(diagnostics),
         membership,
@@ -126,6 +128,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         samples,
         heartbeats,
         leases: Arc::default(),
+        paused,
         guarding: engine::guard_settings(config),
         space,
         telemetry,
@@ -245,9 +248,13 @@ fn migrations(
     Arc::new(NodeMigrations { remotes, sender, incoming_volumes, rsync })
 }
 
-fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers) -> Arc<AllFiles> {
+fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, paused: &Arc<Paused>) -> Arc<NodeGuests> {
+    Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), paused: paused.clone() })
+}
+
+fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers, paused: &Arc<Paused>) -> Arc<AllFiles> {
     let (cluster, pools) = (cluster.clone(), pools.clone());
-    Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }))
+    Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }, paused.clone()))
 }
 
 fn volume_sender(

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basalt_api::{Api, guest};
 use basalt_driver::{Call, Drivers, InstanceDriver};
+use basalt_migration::pause_lock::Paused;
 use basalt_model::instance::{Intent, Kind};
 use basalt_model::{Cluster, InstanceId};
 use basalt_service::Spawner;
@@ -30,7 +31,8 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
             }
         });
     }
-    let reporter = notify_vms(Arc::clone(&services.cluster), services.drivers.clone(), spawner.clone());
+    let reporter =
+        notify_vms(Arc::clone(&services.cluster), services.drivers.clone(), services.paused.clone(), spawner.clone());
     spawner.spawn("events for virtual machines", reporter);
 }
 
@@ -44,7 +46,7 @@ async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream
 }
 
 /// Notifies this member's VMs when their keys or devices change: only their agents know the listeners.
-async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner) {
+async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, paused: Arc<Paused>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
     loop {
@@ -56,7 +58,7 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawne
             if !events.is_empty()
                 && let Some(driver) = view.instances.get(id).and_then(|vm| drivers.of(vm))
             {
-                spawner.spawn("events for a virtual machine", notify(Arc::clone(driver), *id, events));
+                spawner.spawn("events for a virtual machine", notify(Arc::clone(driver), paused.clone(), *id, events));
             }
         }
         seen = next;
@@ -65,10 +67,10 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawne
     }
 }
 
-async fn notify(driver: Arc<dyn InstanceDriver>, id: InstanceId, events: Vec<Value>) {
+async fn notify(driver: Arc<dyn InstanceDriver>, paused: Arc<Paused>, id: InstanceId, events: Vec<Value>) {
     let Some(guests) = driver.guest_calls() else { return };
     for event in events {
-        if let Err(error) = guests.notify(id, event).await {
+        if let Err(error) = paused.enter(id, || guests.notify(id, event.clone())).await {
             tracing::debug!(instance = %id, %error, "cannot deliver events to the guest");
             return;
         }

@@ -26,6 +26,7 @@ use basalt_controller::warnings::ClusterWarnings;
 use basalt_driver::Drivers;
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::{self, Guard};
+use basalt_migration::pause_lock::Paused;
 use basalt_model::failover::Round;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::Pools;
@@ -70,6 +71,7 @@ pub(super) struct Services {
     pub(super) samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) leases: Arc<Leases>,
+    pub(super) paused: Arc<Paused>,
     pub(super) guarding: guard::Settings,
     pub(super) space: Arc<PoolSpace>,
     pub(super) telemetry: Arc<NodeTelemetry>,
@@ -158,6 +160,7 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         incoming_volumes: services.incoming_volumes.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
+        paused: services.paused.clone(),
         guard: Arc::new(Guard::new(services.guarding.clone(), Arc::new(HostRunner))),
         supervisor: services.supervisor.clone(),
         clock: services.clock.clone(),
@@ -253,7 +256,9 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     start.controller("evacuation", evacuations);
     start.controller("expired snapshots", SnapshotExpiry { cluster: cluster(), clock: clock() });
     start.controller("scheduled snapshots", SnapshotSchedule::new(cluster(), clock()));
-    start.controller("scheduled backups", BackupSchedule::new(cluster(), clock()));
+    let schedule = BackupSchedule::new(cluster(), clock());
+    let backups = schedule.overdue();
+    start.controller("scheduled backups", schedule);
     start.controller("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
     let standbys = PeerStandbys {
         cluster: cluster(),
@@ -278,7 +283,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     start.controller("images", ImageUpdates::new(tasks.clone(), clock()));
     let written = telemetry.written.clone();
     start.controller("networks", LogicalNetworks::new(cluster(), Connect::live(), networks, findings, written));
-    start.controller("warnings", ClusterWarnings { cluster: cluster(), networks: found, clock: clock() });
+    start.controller("warnings", ClusterWarnings { cluster: cluster(), networks: found, backups, clock: clock() });
     start.controller("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
 }
 

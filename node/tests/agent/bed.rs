@@ -174,6 +174,7 @@ impl Node {
             images: Arc::new(ImageCache::new(store, self.fetch.clone())),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
+            paused: Arc::default(),
             guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: self.dir.path().to_owned(),

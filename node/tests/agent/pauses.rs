@@ -12,6 +12,8 @@ use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{Cluster, Command, Epoch, InstanceId, testing};
+use basalt_node::adapter::guests::NodeGuests;
+use basalt_port::{ExecRequest, Guests};
 use basalt_step::StepError;
 use basalt_transfer::volume::standby::{RoundRequest, RoundState};
 
@@ -129,4 +131,32 @@ async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
     assert_eq!(states()[1], State::Frozen, "a VM may have migrated");
     node.cluster.set_quorum(true);
     soon(|| states() == [State::Running; 2]).await;
+}
+
+#[tokio::test]
+async fn exec_waits_for_the_end_of_a_snapshot_but_not_for_its_user() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    let agent = node.start_agent().for_migration();
+    let id = node.create("c1");
+    start(&node, id).await;
+    let ctx = agent.migration();
+    let guests = NodeGuests { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), paused: ctx.paused.clone() };
+    let exec = || guests.exec(id, ExecRequest { command: vec!["/bin/true".into()], ..ExecRequest::default() });
+    let view = node.cluster.view();
+    let paused = [view.instances.get(&id).unwrap()];
+    let snapshot = while_paused(&agent, &paused, async {
+        soon(|| node.host.calls(id, Op::Exec).unwrap() > 0).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        Ok(())
+    });
+    let (taken, entered) = tokio::join!(snapshot, async {
+        soon(|| state(&node.host, id) == State::Frozen).await;
+        exec().await
+    });
+    taken.unwrap();
+    assert_eq!(entered.unwrap().1.wait().await.unwrap(), 0);
+
+    node.run(id, Intent::Frozen);
+    assert_eq!(node.settled(id).await, (Phase::Frozen, None));
+    assert!(exec().await.is_err_and(|why| why.to_string().contains("it is frozen")));
 }

@@ -182,6 +182,7 @@ impl Bed {
             images: Arc::new(ImageCache::new(ImageStore::new(dir.path().join("images")), Arc::new(NoFetch))),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
+            paused: Arc::default(),
             guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: dir.path().to_owned(),
