@@ -185,8 +185,9 @@ impl AsyncWrite for SectionWriter<'_> {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        ready!(out.poll_space(cx, HEAD + 1))?;
-        let length = bytes.len().min(CHUNK - out.chunk.len() - HEAD);
+        // A part is not split to fill a chunk: growing the chunk would copy all that it holds.
+        let length = bytes.len().min(CHUNK - HEAD);
+        ready!(out.poll_space(cx, HEAD + length))?;
         out.chunk.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
         out.chunk.extend_from_slice(&bytes[..length]);
         Poll::Ready(Ok(length))
