@@ -40,7 +40,7 @@ impl Paused {
         loop {
             all.mark_unchanged();
             let entered = attempt().await;
-            let is_frozen = matches!(&entered, Err(Error::Step { doing: "enter", detail, .. }) if detail.starts_with("it is frozen"));
+            let is_frozen = matches!(entered, Err(Error::Frozen { .. }));
             // A pause may also have ended during the attempt.
             if !is_frozen || !(self.contains(id) || all.has_changed().unwrap_or(false)) {
                 return entered;

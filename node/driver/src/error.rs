@@ -14,6 +14,9 @@ pub enum Error {
     /// The operation needs a running guest.
     #[error("instance {id} is not running")]
     NotRunning { id: InstanceId },
+    /// The guest is paused, so nothing can enter it.
+    #[error("could not enter: it is frozen; resume it first")]
+    Frozen { id: InstanceId },
     /// The guest runs, but its agent does not answer: it is not installed, or not started yet. LXD and Incus use the
     /// same text.
     #[error("VM agent isn't currently running")]
@@ -70,6 +73,7 @@ impl Error {
             Error::Step { doing, detail, .. } => format!("could not {doing}: {detail}"),
             Error::NotFound { .. }
             | Error::NotRunning { .. }
+            | Error::Frozen { .. }
             | Error::NoAgent { .. }
             | Error::Epoch { .. }
             | Error::Host(_)

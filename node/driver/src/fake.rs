@@ -267,8 +267,7 @@ impl GuestAccess for FakeDriver {
         self.begin(id, Op::Exec).await?;
         self.running(id)?;
         if self.host.guest(id)?.is_some_and(|guest| guest.state == State::Frozen) {
-            let detail = "it is frozen; resume it first".into();
-            return Err(Error::Step { id, doing: "enter", detail, source: None });
+            return Err(Error::Frozen { id });
         }
         process::run(id, request)
     }

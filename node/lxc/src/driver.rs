@@ -114,12 +114,7 @@ impl LxcDriver {
     pub(crate) async fn require_unfrozen(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
         if self.group(id).frozen() {
-            return Err(Error::Step {
-                id,
-                doing: "enter",
-                detail: "it is frozen; resume it first".into(),
-                source: None,
-            });
+            return Err(Error::Frozen { id });
         }
         Ok(())
     }

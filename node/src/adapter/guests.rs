@@ -49,7 +49,7 @@ pub(super) fn error(error: Error) -> PortError {
         // What the user asked for, or what the agent in the guest says, with paths of the guest.
         Error::Unsupported(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
         Error::Epoch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
-        Error::Host(_) | Error::Step { .. } => PortError::Internal(answer(error.user_message())),
+        Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } => PortError::Internal(answer(error.user_message())),
     }
 }
 

@@ -81,7 +81,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
     let backup_targets = backup_targets(config, &cluster, &peers, &clock);
-    let samples = Arc::new(Samples::default());
+    let (samples, paused) = (Arc::new(Samples::default()), Arc::new(Paused::default()));
     let (heartbeats, space) = (Arc::new(Heartbeats::default()), Arc::new(PoolSpace::default()));
 
     let others = Arc::new(PeerLiveStates::new(cluster.clone(), peers.clone()));
@@ -90,7 +90,6 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let tasks = tasks((&cluster, &pools, &peers), &image_cache, &remotes, shutdown);
-    let paused = Arc::new(Paused::default());
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
@@ -113,8 +112,8 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     };
     let api = Api::new(tasks.clone(), ports, peers.clone(), registry.clone());
     tasks.spawner.spawn("trial restores", basalt_service::backup_target::verify_schedule::run(api.service()));
-    let recovery = recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor);
     let services = member::Services {
+        recovery: recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor),
         cluster,
         tasks,
         drivers: engine.drivers,
@@ -141,7 +140,6 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         abilities,
         missing_facilities,
         links,
-        recovery,
         backup_targets,
     };
     Ok(Built { raft, api, services, identity })

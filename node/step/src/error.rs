@@ -136,7 +136,9 @@ impl From<basalt_driver::Error> for StepError {
             | basalt_driver::Error::Unsupported(_) => StepError::Refused(why),
             basalt_driver::Error::Timeout { .. } => StepError::StillRuns(why),
             basalt_driver::Error::Host(_) => StepError::Missing(why),
-            basalt_driver::Error::NoAgent { .. } | basalt_driver::Error::Step { .. } => StepError::Host(why),
+            basalt_driver::Error::Frozen { .. }
+            | basalt_driver::Error::NoAgent { .. }
+            | basalt_driver::Error::Step { .. } => StepError::Host(why),
         }
     }
 }

@@ -33,7 +33,7 @@ impl MicroDriver {
     }
 
     async fn enter(&self, id: InstanceId) -> Result<Agent, Error> {
-        self.agent(id).await?.ok_or_else(|| step(id, "enter")(io::Error::other("it is frozen; resume it first")))
+        self.agent(id).await?.ok_or(Error::Frozen { id })
     }
 
     /// What the agent in a guest reports. Without an answer from it, its interfaces as the host sees them.

@@ -52,8 +52,7 @@ impl QemuDriver {
     pub(super) async fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let vm = self.running(id).await?;
         if self.state(id, vm).await.0 == State::Frozen {
-            let detail = "it is frozen; resume it first".into();
-            return Err(Error::Step { id, doing: "enter", detail, source: None });
+            return Err(Error::Frozen { id });
         }
         self.host.agent(id)
     }
