@@ -1,5 +1,5 @@
 //! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
-//! been deleted since: it is left out, and the operation says so. Backups and standby copies go on as they are now.
+//! been deleted since: it is left out, and the operation says so. Backups and standby copies continue as they are now.
 
 use std::collections::BTreeSet;
 
