@@ -19,6 +19,7 @@ use basalt_backup::leftovers::leftovers;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
+use basalt_model::volume::Record;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{
     BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
@@ -191,7 +192,12 @@ fn request(
     let again = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY) <= at);
     let schedule = schedule.unwrap_or_else(|| target.schedule());
     let is_named = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
-    let since = last.map_or(first, |last| first.max(last.at.0 / MINUTE + 1));
+    let created_at = match view.volume(key.0)?.record {
+        Record::Root(instance) => instance.created_at,
+        Record::Custom(volume) => volume.created_at,
+    };
+    // A volume has missed no backup that was due before it existed.
+    let since = first.max(last.map_or(created_at.0 / MINUTE, |last| last.at.0 / MINUTE + 1));
     let is_due = again || (since..=now).rev().any(is_named);
     let (volume, backup_target) = key.clone();
     let id = id(format!("{volume}/{backup_target}"), at);
@@ -294,6 +300,18 @@ mod tests {
             let series = Series { last: Some(run), ..Series::new(volume) };
             state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
+        }
+    }
+
+    #[test]
+    fn nothing_was_missed_before_a_volume_existed() {
+        const DAY: u64 = 24 * 60;
+        let (mut state, id) = state(&[("backups.target", "nas")]);
+        for (created, wanted) in [(DAY - 1, true), (DAY + 1, false)] {
+            let volume =
+                CustomVolume { created_at: Timestamp(created * MINUTE), ..state.volumes.get(&id).unwrap().clone() };
+            state.volumes.insert(id, volume);
+            assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{created}");
         }
     }
 
