@@ -19,7 +19,6 @@ use basalt_backup::leftovers::leftovers;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
-use basalt_model::volume::Record;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{
     BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
@@ -192,10 +191,7 @@ fn request(
     let again = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY) <= at);
     let schedule = schedule.unwrap_or_else(|| target.schedule());
     let is_named = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
-    let created_at = match view.volume(key.0)?.record {
-        Record::Root(instance) => instance.created_at,
-        Record::Custom(volume) => volume.created_at,
-    };
+    let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
     let since = first.max(last.map_or(created_at.0 / MINUTE, |last| last.at.0 / MINUTE + 1));
     let is_due = again || (since..=now).rev().any(is_named);

@@ -25,7 +25,7 @@ pub use report::Report;
 
 use crate::instance::{self, Config, Instance, Intent, Kind};
 use crate::pool::{Locality, Pool};
-use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId};
+use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, Timestamp, VolumeId};
 
 /// What a volume holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -128,6 +128,13 @@ impl<'a> Volume<'a> {
         match self.record {
             Record::Root(instance) => &instance.project,
             Record::Custom(volume) => &volume.project,
+        }
+    }
+
+    pub fn created_at(self) -> Timestamp {
+        match self.record {
+            Record::Root(instance) => instance.created_at,
+            Record::Custom(volume) => volume.created_at,
         }
     }
 
