@@ -11,6 +11,7 @@
 //! Each other disk that the VM writes to has a bitmap and a line of its own.
 
 mod changes;
+mod nbd;
 mod obstacles;
 mod receive;
 mod resumed;
@@ -50,6 +51,8 @@ const CHANGES: &str = "changes";
 /// How often QEMU is asked how far it is while the VM is paused, and while it runs.
 const SOON: Duration = Duration::from_millis(2);
 const POLL: Duration = Duration::from_millis(10);
+/// Bytes that a connection copies at once.
+const BUFFER: usize = 256 << 10;
 /// Sent on the disk's connection once the source uses it.
 const READY: u8 = 1;
 /// Socket for what has changed on a disk.
@@ -107,8 +110,7 @@ fn split(lines: Lines) -> (Box<dyn ByteStream>, Vec<DiskLine>) {
 fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Task<()> {
     spawn(name, async move {
         let (mut engine, mut line) = (engine, line);
-        if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, 256 << 10, 256 << 10).await
-        {
+        if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, BUFFER, BUFFER).await {
             tracing::debug!(name, %error, "a connection of a migrating VM has ended");
         }
     })

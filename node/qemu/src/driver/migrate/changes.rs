@@ -75,7 +75,11 @@ impl Changes {
         let mut qmp = self.qmp().await?;
         self.forget(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
-        let node = json!({ "driver": "nbd", "node-name": self.there(), "server": server, "export": self.device });
+        // Zeros that are read, because the guest wrote them or the disk does not report holes, are sent as holes too.
+        let node = json!({
+            "driver": "nbd", "node-name": self.there(), "server": server, "export": self.device, "discard": "unmap",
+            "detect-zeroes": "unmap",
+        });
         qmp.run(&BlockdevAdd { node }).await?;
         let named = |filename: &str| {
             let mut node = disk.node(filename);

@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, pair, pump, split, went_on};
+use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, nbd, pair, pump, split, went_on};
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Interface, guest_name};
 use crate::qmp::{
@@ -31,21 +31,23 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 const SYNC: Duration = Duration::from_secs(2);
 
 /// Connects each disk once the source uses it, which it does in this order.
-async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
-    let mut pumps = Vec::new();
+pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
+    let mut relays = Vec::new();
     for (device, mut line) in lines {
         if !matches!(line.read_u8().await, Ok(READY)) {
             return;
         }
         match UnixStream::connect(&path).await {
-            Ok(disk) => pumps.push(pump("disk of a VM", disk, line)),
+            Ok(disk) => relays.push(spawn("disk of a VM", nbd::relay(line, disk))),
             Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
     // At once: this ends with the move of the memory.
     let _ = std::fs::remove_file(path);
-    for pump in pumps {
-        drop(pump.join().await);
+    for relay in relays {
+        if let Ok(Err(error)) = relay.join().await {
+            tracing::debug!(%error, "the connection for a disk of an incoming VM has ended");
+        }
     }
 }
 

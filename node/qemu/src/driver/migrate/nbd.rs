@@ -1,0 +1,75 @@
+//! Relays the NBD connection of an incoming disk, so that holes stay holes.
+//!
+//! `blockdev-backup` sends a hole as a request to write zeros with the flag `NO_HOLE`, and has no option against it. The
+//! server then allocates the range. Without the flag, it frees the range, which reads as zeros all the same.
+
+use std::io;
+
+use basalt_driver::ByteStream;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf};
+use tokio::net::UnixStream;
+
+use super::BUFFER;
+
+/// The first bytes of a client's messages: an option of the handshake, and a request in each of the two formats.
+const OPTION: [u8; 4] = *b"IHAV";
+const REQUEST: [u8; 4] = 0x2560_9513_u32.to_be_bytes();
+const EXTENDED_REQUEST: [u8; 4] = 0x21e4_1c71_u32.to_be_bytes();
+/// Commands.
+const WRITE: u64 = 1;
+const WRITE_ZEROES: u64 = 6;
+/// Flags of a request, all in the second byte of their field.
+const NO_HOLE: u8 = 1 << 1;
+const HAS_PAYLOAD: u8 = 1 << 5;
+
+/// Copies bytes in both directions until both ends are closed.
+pub(super) async fn relay(client: Box<dyn ByteStream>, mut server: UnixStream) -> io::Result<()> {
+    let ((from_client, mut to_client), (mut from_server, mut to_server)) = (tokio::io::split(client), server.split());
+    let requests = async {
+        forward(&mut BufReader::with_capacity(BUFFER, from_client), &mut to_server).await?;
+        to_server.shutdown().await
+    };
+    let replies = async {
+        tokio::io::copy(&mut from_server, &mut to_client).await?;
+        to_client.shutdown().await
+    };
+    tokio::try_join!(requests, replies).map(drop)
+}
+
+/// Copies all that a client sends, without the flag.
+async fn forward(from: &mut (impl AsyncBufRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    // The handshake begins with the client's flags.
+    let mut unchanged = 4;
+    loop {
+        copy_buf(&mut (&mut *from).take(unchanged), to).await?;
+        if from.fill_buf().await?.is_empty() {
+            return Ok(());
+        }
+        let mut magic = [0; 4];
+        from.read_exact(&mut magic).await?;
+        let (size, length_at) = match magic {
+            OPTION => (16, 12),
+            REQUEST => (28, 24),
+            EXTENDED_REQUEST => (32, 24),
+            // In a later format, headers cannot be told from data.
+            _ => return copy_buf(&mut magic.chain(from), to).await.map(drop),
+        };
+        let mut header = magic.to_vec();
+        header.resize(size, 0);
+        from.read_exact(&mut header[magic.len()..]).await?;
+        let command = (magic != OPTION).then(|| number(&header[6..8]));
+        if command == Some(WRITE_ZEROES) {
+            header[5] &= !NO_HOLE;
+        }
+        let has_data = command.is_none_or(|command| command == WRITE || header[5] & HAS_PAYLOAD != 0);
+        unchanged = if has_data { number(&header[length_at..]) } else { 0 };
+        to.write_all(&header).await?;
+    }
+}
+
+fn number(big_endian: &[u8]) -> u64 {
+    big_endian.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests;
