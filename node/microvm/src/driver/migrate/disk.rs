@@ -8,6 +8,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use basalt_driver::ByteStream;
 use basalt_runtime::{Task, spawn};
 use basalt_vmm::protocol::Request;
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -25,6 +27,10 @@ use crate::monitor::Monitor;
 
 /// The most bytes in a frame.
 const FRAME: usize = 1 << 20;
+/// The smallest hole that is made, and the most of a hole that is skipped at once.
+const GRAIN: usize = 64 << 10;
+const MAX_SKIP: u64 = 1 << 30;
+static ZEROS: [u8; GRAIN] = [0; GRAIN];
 
 /// Sends the changes of one disk. This is a separate task: the monitor reports each change only once, so a round must
 /// not end when its caller stops waiting.
@@ -80,8 +86,9 @@ async fn round(
         for (start, length) in ranges {
             let end = start.checked_add(length).filter(|end| start >= from && *end > start);
             from = end.ok_or_else(|| io::Error::other("its monitor reported an invalid range"))?;
-            for offset in (start..from).step_by(FRAME) {
-                let sent = send_frame(file, (offset, FRAME.min((from - offset) as usize)), line).await?;
+            let mut rest = start..from;
+            while !rest.is_empty() {
+                let sent = send_next(file, &mut rest, line).await?;
                 let limit = *rate.borrow_and_update();
                 if let Some(limit) = limit {
                     // A caller that is in a hurry ends the wait.
@@ -97,17 +104,45 @@ fn header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
     [&offset.to_be_bytes()[..], &(length as u32).to_be_bytes(), &[is_zero.into()]].concat()
 }
 
-/// Returns how many bytes it has sent.
-async fn send_frame(file: &Arc<File>, (offset, length): (u64, usize), line: &mut dyn ByteStream) -> io::Result<usize> {
-    let file = Arc::clone(file);
-    let read = move || {
-        let mut bytes = vec![0; length];
-        file.read_exact_at(&mut bytes, offset)?;
-        let is_zero = bytes == vec![0; length];
-        Ok([header(offset, length, is_zero), if is_zero { Vec::new() } else { bytes }].concat())
-    };
-    let frame = blocking(read).await?;
-    line.write_all(&frame).await.map(|()| frame.len())
+/// Sends the beginning of the `rest`, and removes it from that range. Returns how many bytes it has sent.
+async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, line: &mut dyn ByteStream) -> io::Result<usize> {
+    let (file, range) = (Arc::clone(file), rest.clone());
+    let (frames, end) = blocking(move || read_frames(&file, range)).await?;
+    rest.start = end;
+    line.write_all(&frames).await.map(|()| frames.len())
+}
+
+/// Returns the frames for the beginning of a range, and the offset at which they end.
+fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io::Result<(Vec<u8>, u64)> {
+    let mut bytes = vec![0; FRAME.min((end - offset) as usize)];
+    file.read_exact_at(&mut bytes, offset)?;
+    let zeros: Vec<bool> = bytes.chunks(GRAIN).map(|grain| grain == &ZEROS[..grain.len()]).collect();
+    let (mut frames, mut unsent) = (Vec::new(), &bytes[..]);
+    for run in zeros.chunk_by(bool::eq) {
+        let (data, after) = unsent.split_at(unsent.len().min(run.len() * GRAIN));
+        frames.extend(header(offset, data.len(), run[0]));
+        frames.extend_from_slice(if run[0] { &[] } else { data });
+        (offset, unsent) = (offset + data.len() as u64, after);
+    }
+    // Only after zeros: some file systems write the file to their disk before they report its holes.
+    if offset < end && !zeros.contains(&false) {
+        let hole_end = next_data(file, offset)?.min(end).min(offset + MAX_SKIP);
+        while offset < hole_end {
+            let length = FRAME.min((hole_end - offset) as usize);
+            frames.extend(header(offset, length, true));
+            offset += length as u64;
+        }
+    }
+    Ok((frames, offset))
+}
+
+/// Returns where the hole at `offset` ends; `offset` itself if there is none.
+fn next_data(file: &File, offset: u64) -> io::Result<u64> {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Err(Errno::NXIO) => Ok(file.metadata()?.len()),
+        // A block device does not report holes.
+        found => Ok(found.unwrap_or(offset)),
+    }
 }
 
 async fn end_round(line: &mut dyn ByteStream) -> io::Result<()> {
@@ -132,15 +167,14 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
         if length as usize > FRAME || offset.saturating_add(length.into()) > size {
             return Err(io::Error::other("a change is outside of the disk, which may have grown in the meantime"));
         }
-        let mut bytes = vec![0; length as usize];
-        if !is_zero {
-            line.read_exact(&mut bytes).await?;
-        }
+        let mut bytes = vec![0; if is_zero { 0 } else { length as usize }];
+        line.read_exact(&mut bytes).await?;
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let write = move || {
             if is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
                 Ok(())
             } else {
+                bytes.resize(length as usize, 0);
                 file.write_all_at(&bytes, offset)
             }
         };
@@ -151,6 +185,8 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     #[tokio::test]
@@ -162,15 +198,52 @@ mod tests {
         });
         let (source, (mut line, theirs)) = (Arc::new(source), tokio::io::duplex(64));
         let sent = async {
-            assert_eq!(send_frame(&source, (0, 4), &mut line).await.unwrap(), 13 + 4);
-            assert_eq!(send_frame(&source, (4, 4), &mut line).await.unwrap(), 13, "zeros are not sent");
+            assert_eq!(send_next(&source, &mut (0..4), &mut line).await.unwrap(), 13 + 4);
+            assert_eq!(send_next(&source, &mut (4..8), &mut line).await.unwrap(), 13, "zeros are not sent");
             end_round(&mut line).await.unwrap();
-            send_frame(&source, (8, 10), &mut line).await.unwrap();
+            send_next(&source, &mut (8..18), &mut line).await.unwrap();
         };
         let (received, ()) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(theirs)), sent);
         assert!(received.unwrap_err().to_string().contains("outside of the disk"));
         let mut content = [0; 16];
         let count = target.read_at(&mut content, 0).unwrap();
         assert_eq!(&content[..count], b"new.\0\0\0\0old.");
+    }
+
+    #[tokio::test]
+    async fn a_trimmed_range_is_not_read_and_is_freed_on_the_target() {
+        const SIZE: u64 = 4 << 30;
+        let data = [0, 5 * GRAIN as u64, (2 << 30) + GRAIN as u64];
+        let [source, target] = [(); 2].map(|()| tempfile::tempfile().unwrap());
+        source.set_len(SIZE).unwrap();
+        for at in data {
+            source.write_all_at(&vec![7; GRAIN], at).unwrap();
+        }
+        for at in [0, 2 << 30, SIZE - 4 * FRAME as u64] {
+            target.write_all_at(&vec![1; 4 * FRAME], at).unwrap();
+        }
+        let (source, (mut line, theirs)) = (Arc::new(source), tokio::io::duplex(FRAME));
+        let sent = async {
+            let (mut rest, mut reads) = (0..SIZE, 0);
+            while !rest.is_empty() {
+                send_next(&source, &mut rest, &mut line).await.unwrap();
+                reads += 1;
+            }
+            end_round(&mut line).await.unwrap();
+            drop(line);
+            reads
+        };
+        let (received, reads) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(theirs)), sent);
+        received.unwrap();
+        assert!(reads < 10, "{reads} MiB were read");
+        let allocated = target.metadata().unwrap().blocks() * 512;
+        assert!(allocated < 4 * GRAIN as u64, "{allocated} bytes");
+        for at in [0, 2 << 30, SIZE - 4 * FRAME as u64] {
+            let [here, there] = [&*source, &target].map(|file| {
+                let mut bytes = vec![0; 4 * FRAME];
+                file.read_exact_at(&mut bytes, at).map(|()| bytes).unwrap()
+            });
+            assert!(here == there, "they differ after {at}");
+        }
     }
 }

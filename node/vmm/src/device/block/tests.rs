@@ -1,3 +1,5 @@
+use std::os::unix::fs::MetadataExt;
+
 use super::*;
 use crate::device::testing::{DISK, Driver, Host};
 use crate::protocol::{self, Limits};
@@ -28,6 +30,20 @@ fn a_guest_reads_what_it_has_written_and_stays_within_its_disk() {
     assert_eq!(driver.ask(0, &request(99, 0, &[]), 1).unwrap(), Some(vec![UNSUPPORTED]));
     assert_eq!((host.disk.file().metadata().unwrap().len(), host.disk.counters().bytes), (DISK, [512; 2]));
     assert!(driver.ask(0, &[0; 15], 1).is_err());
+}
+
+#[test]
+fn what_a_guest_discards_becomes_a_hole() {
+    let (host, mut driver) = disk();
+    let allocated = || host.disk.file().metadata().unwrap().blocks();
+    write(&mut driver, 0);
+    let before = allocated();
+    write(&mut driver, 128);
+    assert!(allocated() > before);
+    assert_eq!(driver.ask(0, &request(DISCARD, 0, &request(128, 128, &[])), 1).unwrap(), Some(vec![OK]));
+    assert_eq!(allocated(), before);
+    let mut first_byte = |sector| driver.ask(0, &request(READ, sector, &[]), 513).unwrap().unwrap()[0];
+    assert_eq!([first_byte(0), first_byte(128)], [7, 0]);
 }
 
 #[test]
