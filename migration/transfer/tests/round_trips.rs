@@ -67,8 +67,9 @@ async fn run(kind: PoolKind) {
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let (first, mut faults) = (setting("PROPTEST_RNG_SEED").unwrap_or(1), Vec::new());
     let random = (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize).map(Data::Random);
-    // zfs-fuse cannot punch holes.
-    let sparse = [Content::Files, Content::Block].into_iter().filter(|_| kind != PoolKind::Zfs).map(Data::Sparse);
+    // With ZFS in the kernel, a disk is not a file.
+    let disk = (kind != PoolKind::Zfs || !Path::new("/dev/zfs").exists()).then_some(Content::Block);
+    let sparse = std::iter::once(Content::Files).chain(disk).map(Data::Sparse);
     let deep = (kind == PoolKind::Dir).then_some(Data::Deep);
     let clones = (kind == PoolKind::Btrfs).then_some(Data::Clones);
     for (number, data) in random.chain(sparse).chain(deep).chain(clones).enumerate() {
@@ -184,8 +185,15 @@ impl Case<'_> {
 
     async fn check(&self, what: &str, (store, volume, point): (&Store, VolumeId, Point), state: usize) {
         let view = store.snapshots.view(volume, point).await.unwrap();
-        // ZFS reports the space of a file seconds later, and zfs-fuse cannot punch holes.
-        let slack = if self.kind == PoolKind::Zfs { u64::MAX } else { 16 << 10 };
+        // ZFS reports the space of a file only after its pool's next commit, which a new volume waits for.
+        let slack = match (self.kind, self.data) {
+            (PoolKind::Zfs, Data::Sparse(_)) => {
+                store.volumes.ensure(&self.volume(), Origin::Empty).await.unwrap();
+                holes::NEVER_FREED
+            }
+            (PoolKind::Zfs, _) => u64::MAX,
+            _ => 16 << 10,
+        };
         let found = tree::difference(&self.states[state].1, &self.contents(&view), slack);
         self.faults.lock().unwrap().extend(found.map(|found| format!("{what}, state {state}: {found}")));
     }
