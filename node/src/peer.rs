@@ -6,6 +6,7 @@
 
 pub mod backup_targets;
 pub mod client;
+pub mod estimates;
 pub mod heartbeat;
 pub mod images;
 pub mod join;

@@ -18,6 +18,7 @@ mod metrics;
 mod migration;
 mod openapi;
 mod ovn;
+mod plans;
 mod publish;
 mod pylxd;
 mod recover;

@@ -46,8 +46,8 @@ pub trait Volumes: Send + Sync {
     /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if it is not
     /// there.
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
-    /// Returns the bytes that a volume of any member holds, if that answers.
-    async fn usage_on(&self, owner: basalt_model::NodeId, id: VolumeId) -> Option<u64>;
+    /// Estimates the bytes that the move of any member's volume to a pool of a member would send, if its owner answers.
+    async fn bytes_to_move(&self, id: VolumeId, to: (basalt_model::NodeId, &PoolName)) -> Option<u64>;
     /// Whether the pool can limit the size of file systems here. Disks always have a size.
     fn limits_files(&self, pool: &PoolName) -> bool;
     /// Starts receiving an ISO image that will become this volume. It has no record yet.

@@ -81,7 +81,7 @@ impl Volumes for FakeVolumes {
         Ok(Some(VolumeUsage { used: 4096, size }))
     }
 
-    async fn usage_on(&self, _: basalt_model::NodeId, _: VolumeId) -> Option<u64> {
+    async fn bytes_to_move(&self, _: VolumeId, _: (basalt_model::NodeId, &PoolName)) -> Option<u64> {
         None
     }
 

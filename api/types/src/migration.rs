@@ -61,7 +61,7 @@ pub struct Plan {
     /// does not run on while it is moved, or if that is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
-    /// Bytes on its root volume and on the volumes that move with it, if that is known.
+    /// Estimated bytes that the move would send for its root volume, its attached volumes and their snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
 }

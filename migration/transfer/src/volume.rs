@@ -13,6 +13,7 @@
 //!
 //! [`Pools::lock`]: basalt_pools::Pools::lock
 
+mod estimate;
 mod request;
 mod sender;
 pub mod standby;
@@ -34,6 +35,7 @@ use tokio::io::AsyncRead;
 
 use crate::{FetchOptions, Here, Link, StreamFormat, Target};
 
+pub use estimate::StandbyCopy;
 pub use request::VolumeRequest;
 pub use sender::VolumeSender;
 

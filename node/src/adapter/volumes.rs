@@ -14,17 +14,18 @@ use basalt_step::StepError;
 use basalt_step::port_error::{error, refused};
 use basalt_storage::{Attached, Build, Built, NewVolume, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_transfer::volume::VolumeTransport;
 use bytes::Bytes;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
+
+use crate::peer::estimates::Estimates;
 
 /// Access to volumes, through the pools; new ones are made by the agent.
 #[derive(Debug)]
 pub struct NodeVolumes {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    pub transport: Arc<dyn VolumeTransport>,
+    pub estimates: Estimates,
     pub image_cache: Arc<ImageCache>,
     pub incoming_volumes: Arc<IncomingVolumes>,
 }
@@ -49,12 +50,8 @@ impl Volumes for NodeVolumes {
         Ok(Some(VolumeUsage { used, size }))
     }
 
-    async fn usage_on(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
-        if owner == self.cluster.standing().me {
-            Some(self.usage(id).await.ok()??.used)
-        } else {
-            self.transport.usage(owner, id).await
-        }
+    async fn bytes_to_move(&self, id: VolumeId, to: (NodeId, &PoolName)) -> Option<u64> {
+        self.estimates.bytes(id, to).await
     }
 
     fn limits_files(&self, pool: &PoolName) -> bool {

@@ -29,7 +29,7 @@ use super::streams::PeerLink;
 /// Time limit for the next chunk of a stream: the sender may have to walk a large tree first.
 const CHUNK: Duration = Duration::from_secs(120);
 /// Timeout for measuring a volume: its owner may have to scan every file.
-const MEASURING: Duration = Duration::from_secs(60);
+pub(super) const MEASURING: Duration = Duration::from_secs(60);
 /// Timeout for the snapshots of a group: its owner may have to wait for the volumes.
 const CAPTURING: Duration = Duration::from_secs(300);
 /// Chunk size in bytes.

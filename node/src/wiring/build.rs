@@ -41,6 +41,7 @@ use crate::announce::Abilities;
 use crate::config::Config;
 use crate::diagnose::{Diagnostics, OvnConnections};
 use crate::peer::client::PeerClient;
+use crate::peer::estimates::Estimates;
 use crate::peer::images::PeerFetch;
 use crate::peer::live::PeerLiveStates;
 use crate::peer::standbys::PeerStandbys;
@@ -93,7 +94,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
-        volumes: volumes(&cluster, &peers, &pools, &image_cache, &incoming_volumes),
+        volumes: volumes((&volume_sender, &peers, &clock), &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, (&volume_sender, &incoming_volumes)),
         backup_targets: Arc::new(NodeBackupTargets {
@@ -219,17 +220,14 @@ fn image_cache(config: &Config, peers: &Arc<PeerClient>) -> Arc<ImageCache> {
 }
 
 fn volumes(
-    cluster: &Arc<dyn Cluster>,
-    peers: &Arc<PeerClient>,
-    pools: &Arc<Pools>,
+    (sender, peers, clock): (&Arc<VolumeSender>, &Arc<PeerClient>, &Clock),
     image_cache: &Arc<ImageCache>,
     incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeVolumes> {
-    let (cluster, pools) = (cluster.clone(), pools.clone());
     Arc::new(NodeVolumes {
-        transport: Arc::new(crate::peer::volumes::PeerVolumes(peers.clone())),
-        cluster,
-        pools,
+        cluster: sender.cluster.clone(),
+        pools: sender.pools.clone(),
+        estimates: Estimates { sender: sender.clone(), peers: peers.clone(), clock: clock.clone() },
         image_cache: image_cache.clone(),
         incoming_volumes: incoming_volumes.clone(),
     })

@@ -23,7 +23,7 @@ use super::{control, metrics};
 use crate::config::Config;
 use crate::peer::heartbeat::{self, Caller};
 use crate::peer::join::{self, Admission};
-use crate::peer::{backup_targets, images, live, standbys, streams, transfers, vms, volumes};
+use crate::peer::{backup_targets, estimates, images, live, standbys, streams, transfers, vms, volumes};
 use crate::recover::serve;
 
 pub(super) struct Listeners {
@@ -130,6 +130,7 @@ fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
 fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
+    let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
     let internal = Router::new()
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .merge(images::routes(services.image_cache.store.clone()))
@@ -137,6 +138,7 @@ fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) 
         .merge(standbys::capture_routes(agent.clone(), services.supervisor.clone()))
         .merge(vms::routes(agent, services.supervisor.clone()))
         .merge(volumes::routes(services.volume_sender.clone()))
+        .merge(estimates::routes(estimates::Estimates { sender, peers, clock: services.clock.clone() }))
         .merge(streams::routes(services.volume_sender.sessions(), services.supervisor.clone()))
         .merge(transfers::routes(services.pools.clone()))
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))

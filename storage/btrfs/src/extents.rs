@@ -3,7 +3,7 @@
 //! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life of
 //! the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -94,5 +94,25 @@ impl Extents {
             numbers.extend([range.start.max(start), range.end.min(end)]);
         }
         Ok(Some(numbers.into_iter().flat_map(u64::to_le_bytes).chain(self.filesystem).collect()))
+    }
+}
+
+/// The addresses of the extents of several files, which show what they share through reflinks.
+#[derive(Debug, Default)]
+pub struct Shared(HashSet<u64>);
+
+impl Shared {
+    /// Adds a file, and returns how many of its bytes are in extents that were added before. 0 on other file systems.
+    pub fn add(&mut self, file: &File) -> io::Result<u64> {
+        if fstatfs(file)?.filesystem_type() != BTRFS_SUPER_MAGIC {
+            return Ok(0);
+        }
+        let items = call::items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
+        let extents = || items.iter().filter_map(Extent::parse).filter_map(|one| Some((one.identity?[1], one.range)));
+        let known = extents().filter(|(address, _)| self.0.contains(address));
+        let shared = known.map(|(_, range)| range.end - range.start).sum();
+        // Only now: a file that was partly overwritten refers to one extent several times.
+        self.0.extend(extents().map(|(address, _)| address));
+        Ok(shared)
     }
 }

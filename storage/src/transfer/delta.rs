@@ -24,6 +24,7 @@
 mod compare;
 mod content;
 mod describe;
+mod estimate;
 mod extent_map;
 mod kept;
 mod known;
@@ -39,6 +40,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{block, unpack};
 use crate::{Attached, Error, Progress, TreeView, disk};
 use describe::{Next, Options};
+pub use estimate::Baseline;
 use kept::Kept;
 use known::{Description, Known, KnownTree};
 
@@ -269,6 +271,13 @@ pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
     let place = state.view.volume().display().to_string();
     let measured = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
     measured.map_err(|error| Error::io(place, "measure volume", error))
+}
+
+/// About how many bytes it takes to send a state. This reads only samples of large files.
+pub async fn estimate(baseline: Baseline, state: State) -> Result<u64, Error> {
+    let place = state.view.volume().display().to_string();
+    let estimated = spawn_blocking("estimate changes", move || estimate::bytes(&baseline, &state)).await?;
+    estimated.map_err(|error| Error::io(place, "estimate changes", error))
 }
 
 /// The size of the disk or ISO image in a state.

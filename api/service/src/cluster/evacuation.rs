@@ -78,7 +78,7 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         Some((instance, wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known }))
     };
     let plans = forecast.into_iter().filter_map(plan).collect();
-    outcome::shown(migrate::plan::with_volumes(&call, plans).await)
+    outcome::shown(migrate::plan::with_sizes(&call, plans).await)
 }
 
 fn forecast(call: &Call, member: &Member, task: Task) -> Vec<Forecast> {

@@ -29,7 +29,7 @@ pub async fn get(call: Call) -> Shown<Vec<Plan>> {
         Some((instance, Plan { to: render::member(&call.view, Some(step.to)), ..plan }))
     };
     let plans = steps(&call, &live)?.into_iter().filter_map(plan).collect();
-    outcome::shown(migrate::plan::with_volumes(&call, plans).await)
+    outcome::shown(migrate::plan::with_sizes(&call, plans).await)
 }
 
 /// Moves the instances in an operation. If one cannot be moved, the others still are.

@@ -235,7 +235,7 @@ impl Comparison<'_> {
         };
         let mut differences = Differences::new(File::open(&path)?, size, earlier, packer.whole);
         if had == Some(size) && (is_unchanged || differences.is_empty()?) {
-            return Record::Mark(data_size(&path, size)?).write(packer.out);
+            return Record::Mark(data_size(&File::open(&path)?, size)?).write(packer.out);
         }
         packer.out.release()?;
         Record::Disk(size).write(packer.out)?;
@@ -271,13 +271,13 @@ pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
         Ok::<_, io::Error>(())
     })?;
     let Some((path, size)) = disk::image(view)? else { return Ok((bytes, None)) };
-    Ok((bytes.saturating_add(data_size(&path, size)?), Some(size)))
+    Ok((bytes.saturating_add(data_size(&File::open(&path)?, size)?), Some(size)))
 }
 
-/// Number of bytes in a disk that are not holes.
-fn data_size(path: &Path, size: u64) -> io::Result<u64> {
-    let (disk, mut at, mut bytes) = (File::open(path)?, 0, 0u64);
-    while let Some((start, end)) = next_data(&disk, at, size)? {
+/// Number of bytes in a file that are not holes.
+pub(super) fn data_size(file: &File, size: u64) -> io::Result<u64> {
+    let (mut at, mut bytes) = (0, 0u64);
+    while let Some((start, end)) = next_data(file, at, size)? {
         bytes += end - start;
         at = end;
     }

@@ -48,7 +48,7 @@ impl Earlier<'_> {
         }
     }
 
-    fn has(&mut self, at: u64, piece: &[u8]) -> io::Result<bool> {
+    pub(super) fn has(&mut self, at: u64, piece: &[u8]) -> io::Result<bool> {
         match self {
             Earlier::Empty => Ok(is_zero(piece)),
             Earlier::File(file, held) => {

@@ -47,7 +47,13 @@ impl Kept {
         self.description.as_mut().filter(is_same)
     }
 
-    /// The same for the disk or ISO image with this path and size.
+    /// Returns the checksums that a file had, whether or not it has changed since. Paths must be asked for in order.
+    pub(super) fn earlier(&mut self, path: &Path) -> Option<&mut Description> {
+        let known = self.description.as_mut()?;
+        matches!(known.find(path), Ok(Some(Record::File(..)))).then_some(known)
+    }
+
+    /// Like [`Kept::find`], for the disk or ISO image with this path and size.
     pub(super) fn disk(&mut self, (path, size): (&Path, u64)) -> io::Result<Option<&mut Description>> {
         let Some(known) = &mut self.description else { return Ok(None) };
         let version = attributes(path)?.as_ref().map(Version::of);

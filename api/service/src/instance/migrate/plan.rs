@@ -2,13 +2,16 @@
 //! would choose.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use basalt_model::instance::Instance;
 use basalt_model::volume::CustomVolume;
-use basalt_model::{ClusterState, InstanceId};
+use basalt_model::{ClusterState, InstanceId, PoolName, VolumeId};
 use basalt_scheduler::{Choice, choice, migration_id};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
 
 use super::{Guest, Proposal, is_move, send};
 use crate::call::Call;
@@ -17,6 +20,11 @@ use crate::instance::stopped;
 use crate::leader::Loads;
 use crate::outcome::{self, Shown};
 use crate::render::{self, Live};
+
+/// Time limit for the estimates of one request.
+const MEASURING: Duration = Duration::from_secs(60);
+/// Number of instances that are measured at the same time.
+const AT_ONCE: usize = 4;
 
 pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     call.on_leader()?;
@@ -28,36 +36,56 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let live = call.ports.telemetry.live().await;
     let downtime = live.get(&instance.id).map(|live| live.downtime).unwrap_or_default();
     let proposal = Proposal::of(&call, &instance, &body, downtime)?;
-    let volumes = call.view.volumes_to_move(&instance, (&proposal.plan.project, &proposal.plan.spec));
+    let (project, spec) = (&proposal.plan.project, &proposal.plan.spec);
+    let (volumes, pool) = (call.view.volumes_to_move(&instance, (project, spec)), call.view.root_pool(project, spec));
     let plan = tried(&call, &instance, proposal, &live)?;
-    // Attached volumes keep their pools, so they are only sent to another member.
-    let leaves = !plan.to.is_empty() && plan.to != plan.from;
-    let size = size(&call, &instance, if leaves { &volumes } else { &[] }).await;
-    outcome::shown(wire::Plan { size: size.or(plan.size), ..plan })
+    let moved = Moved { instance: &instance, pool, volumes };
+    outcome::shown(sized(&call, moved, plan, Instant::now() + MEASURING).await)
 }
 
-/// Adds the attached volumes to the sizes of the instances that move. A shared volume counts once.
-pub(crate) async fn with_volumes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
-    let (mut counted, mut measured) = (BTreeSet::new(), Vec::new());
-    for (instance, mut plan) in plans {
+/// Gives plans the bytes that their moves would send. A shared volume counts once.
+pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
+    let (mut counted, mut pending, deadline) = (BTreeSet::new(), Vec::new(), Instant::now() + MEASURING);
+    for (instance, plan) in plans {
         let mut volumes = call.view.volumes_to_move(instance, (&instance.project, &instance.spec));
         volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
-        if !volumes.is_empty() {
-            plan.size = size(call, instance, &volumes).await.or(plan.size);
-        }
-        measured.push(plan);
+        let pool = call.view.pool_of(instance.id.into());
+        pending.push(sized(call, Moved { instance, pool, volumes }, plan, deadline));
     }
-    measured
+    stream::iter(pending).buffered(AT_ONCE).collect().await
 }
 
-/// Measures the root volume of an instance, and these volumes. Samples may be minutes old, and a stopped instance has none.
-async fn size(call: &Call, instance: &Instance, volumes: &[&CustomVolume]) -> Option<u64> {
-    let (owner, _) = instance.placement.owner()?;
-    let mut bytes = call.ports.volumes.usage_on(owner, instance.id.into()).await?;
-    for volume in volumes {
-        bytes = bytes.saturating_add(call.ports.volumes.usage_on(owner, volume.id).await?);
+/// The disks of a move.
+struct Moved<'a> {
+    instance: &'a Instance,
+    /// The pool that the root volume goes to.
+    pool: Option<PoolName>,
+    volumes: Vec<&'a CustomVolume>,
+}
+
+/// Gives a plan the bytes that the move would send. Without an estimate, it keeps the last sample of the root volume.
+async fn sized(call: &Call, moved: Moved<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
+    let Moved { instance, pool, mut volumes } = moved;
+    let root = VolumeId::from(instance.id);
+    let (Some(from), Some(pool)) = (call.view.volume_owner(root), pool) else { return plan };
+    let to = call.view.members.values().find(|member| member.name.as_str() == plan.to).map_or(from, |to| to.id);
+    if to == from {
+        if call.view.pool_of(root).as_ref() == Some(&pool) {
+            return wire::Plan { size: None, ..plan };
+        }
+        // Attached volumes keep their pools.
+        volumes.clear();
     }
-    Some(bytes)
+    let estimate = async {
+        let mut bytes = call.ports.volumes.bytes_to_move(root, (to, &pool)).await?;
+        for volume in volumes {
+            bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, (to, &volume.pool)).await?);
+        }
+        Some(bytes)
+    };
+    // An expired timeout still polls once, which would start the scan.
+    let size = if Instant::now() < deadline { timeout_at(deadline, estimate).await.ok().flatten() } else { None };
+    wire::Plan { size: size.or(plan.size), ..plan }
 }
 
 /// Returns what the move would do.

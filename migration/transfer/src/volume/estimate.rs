@@ -1,0 +1,75 @@
+//! How many bytes the move of a volume would send: each snapshot that the target lacks, and then the present state.
+
+use std::time::{Duration, SystemTime};
+
+use basalt_model::volume::Content;
+use basalt_model::{ClusterState, NodeId, PoolName, SnapshotId, VolumeId};
+use basalt_pools::Pools;
+use basalt_pools::standby_copies::Moment;
+use basalt_step::StepError;
+use basalt_storage::Point;
+use basalt_storage::delta::{self, Baseline};
+use serde::{Deserialize, Serialize};
+
+use super::{VolumeSender, snapshots};
+use crate::export::state;
+
+/// What the target of a move already has of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyCopy {
+    /// Oldest first.
+    snapshots: Vec<SnapshotId>,
+    age: Duration,
+}
+
+impl StandbyCopy {
+    /// Returns the copy that member `me` keeps of a volume in this pool, unless the volume was replaced since.
+    pub async fn find(
+        (view, pools): (&ClusterState, &Pools),
+        (me, now): (NodeId, Moment),
+        id: VolumeId,
+        pool: &PoolName,
+    ) -> Option<Self> {
+        let ages = pools.copies.ages(view, me, now);
+        let age = *view.volume(id)?.users().iter().find_map(|user| ages.get(&user.id))?;
+        let (store, copy) = (pools.get(pool).ok()?, VolumeId::standby(id, me));
+        store.volumes.find(copy).await.ok()?.filter(|found| found.complete)?;
+        Some(StandbyCopy { snapshots: store.snapshots.list(copy).await.ok()?, age })
+    }
+}
+
+impl VolumeSender {
+    /// Estimates the bytes that the move of a volume of this host into `pool` would send.
+    ///
+    /// # Errors
+    /// The volume is not here, or cannot be read.
+    pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
+        let copied_at = copy.as_ref().and_then(|copy| SystemTime::now().checked_sub(copy.age));
+        let had = copy.map(|copy| copy.snapshots).unwrap_or_default();
+        let _held = self.pools.lock(id).read().await;
+        let view = self.cluster.view();
+        let volume = view.volume(id).ok_or("the volume no longer exists")?;
+        let own = volume.pool().ok_or("the volume has no storage pool")?;
+        let (store, is_alike) =
+            (self.pools.get(&own.name)?, view.pools.get(pool).is_some_and(|to| to.kind == own.kind));
+        // A move that begins with a standby copy compares trees.
+        let is_native = is_alike && store.native.is_some() && copied_at.is_none();
+        let taken = store.snapshots.list(id).await?;
+        // In a `dir` pool, the copy of files is newer than its last snapshot.
+        let is_snapshot = own.kind.copies_at_once() || volume.content() == Content::Block;
+        let mut baseline = match had.last().filter(|last| is_snapshot && taken.contains(last)) {
+            Some(last) => Baseline::Compared(state(&store, id, Point::Snapshot(*last)).await?),
+            None if is_native => Baseline::Native(None),
+            None => copied_at.map_or(Baseline::Nothing, Baseline::Copied),
+        };
+        let missing = snapshots(&view, id).into_iter().filter(|(snapshot, _)| !had.contains(snapshot));
+        let points: Vec<Point> = missing.map(|(snapshot, _)| Point::Snapshot(snapshot)).chain([Point::Now]).collect();
+        let mut bytes = 0u64;
+        for point in points {
+            let next = state(&store, id, point).await?;
+            bytes = bytes.saturating_add(delta::estimate(baseline, next.clone()).await?);
+            baseline = if is_native { Baseline::Native(Some(next)) } else { Baseline::Compared(next) };
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,73 @@
+//! The bytes that the move of a volume would send. Its owner estimates them, after asking the target for its standby copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::routing::get;
+use axum::{Json, Router};
+use basalt_model::{NodeId, PoolName, VolumeId};
+use basalt_pools::standby_copies::Moment;
+use basalt_runtime::clock::Clock;
+use basalt_transfer::volume::{StandbyCopy, VolumeSender, VolumeTransport};
+
+use super::VOLUMES;
+use super::client::PeerClient;
+use super::volumes::{MEASURING, PeerVolumes};
+
+/// Time limit for the description of a standby copy.
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Estimates for the volumes of all members.
+#[derive(Debug, Clone)]
+pub struct Estimates {
+    pub sender: Arc<VolumeSender>,
+    pub peers: Arc<PeerClient>,
+    pub clock: Clock,
+}
+
+/// Serves the estimates for this member's volumes, and what it has in standby copies.
+pub fn routes(estimates: Estimates) -> Router {
+    async fn estimate(
+        State(estimates): State<Estimates>,
+        Path((id, to, pool)): Path<(VolumeId, NodeId, PoolName)>,
+    ) -> Json<Option<u64>> {
+        Json(estimates.local(id, (to, &pool)).await)
+    }
+    async fn copy(
+        State(Estimates { sender, clock, .. }): State<Estimates>,
+        Path((id, pool)): Path<(VolumeId, PoolName)>,
+    ) -> Json<Option<StandbyCopy>> {
+        let (view, me) = (sender.cluster.view(), sender.cluster.standing().me);
+        Json(StandbyCopy::find((&view, &sender.pools), (me, Moment::now(&clock)), id, &pool).await)
+    }
+    Router::new()
+        .route(&format!("{VOLUMES}/{{id}}/estimate/{{to}}/{{pool}}"), get(estimate))
+        .route(&format!("{VOLUMES}/{{id}}/copy/{{pool}}"), get(copy))
+        .with_state(estimates)
+}
+
+impl Estimates {
+    /// Estimates the move of any volume to a pool of a member. `None` if its owner does not answer.
+    pub async fn bytes(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {
+        let owner = self.sender.cluster.view().volume_owner(id)?;
+        if owner == self.sender.cluster.standing().me {
+            return self.local(id, (to, pool)).await;
+        }
+        match self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await {
+            Ok(bytes) => bytes,
+            // Earlier releases know only the usage.
+            Err(_) => PeerVolumes(self.peers.clone()).usage(owner, id).await,
+        }
+    }
+
+    async fn local(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {
+        let copy = if self.sender.cluster.view().is_copied_to(to, id) {
+            self.peers.get_json(to, &format!("{VOLUMES}/{id}/copy/{pool}"), DEADLINE).await.unwrap_or(None)
+        } else {
+            None
+        };
+        let estimated = self.sender.estimate(id, pool, copy).await;
+        estimated.inspect_err(|why| tracing::warn!(volume = %id, %why, "cannot estimate the size of a move")).ok()
+    }
+}

@@ -1,0 +1,252 @@
+//! Estimates the bytes that sending a state takes, from the attributes of its files and from samples of large ones. Blocks.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use basalt_btrfs::extents::Shared;
+
+use super::State;
+use super::compare::data_size;
+use super::content::{Earlier, PIECE, read};
+use super::kept::Kept;
+use super::known::{KnownTree, attributes, is_apart};
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::copy::next_data;
+use crate::disk;
+use crate::sparse::PAGE;
+
+/// Typical bytes for the name and attributes of a file.
+const ENTRY: u64 = 128;
+/// The size of a sample, and the largest number of samples from one file.
+type Sampling = (usize, u64);
+/// File systems send the blocks that were written.
+const PAGES: Sampling = (PAGE, 4096);
+/// A comparison sends whole pieces.
+const PIECES: Sampling = (PIECE, 512);
+
+/// What the receiver has before a state is sent.
+#[derive(Debug)]
+pub enum Baseline {
+    Nothing,
+    /// This state, which is compared with the next one.
+    Compared(State),
+    /// Nothing or this state, from which the file system sends its own stream.
+    Native(Option<State>),
+    /// The volume as it was at this time, of which this pool has no snapshot.
+    Copied(SystemTime),
+}
+
+/// Inode, size and time of modification.
+type Identity = (u64, u64, (i64, u32));
+
+fn identity(found: &Attributes) -> Identity {
+    (found.identity.1, found.size, found.modified)
+}
+
+struct Estimate {
+    earlier: Option<KnownTree>,
+    /// Files that cost nothing under another name.
+    seen: HashSet<Identity>,
+    /// In a native stream, reflinks cost nothing either.
+    shared: Option<Shared>,
+    /// Files that were last changed before this time are at the receiver.
+    since: Option<(i64, u32)>,
+    /// Checksums from the last comparison, which stand in for a state that the pool does not have.
+    kept: Kept,
+    sampling: Sampling,
+    is_live: bool,
+}
+
+pub(super) fn bytes(baseline: &Baseline, now: &State) -> io::Result<u64> {
+    let mut estimate = Estimate::new(baseline, now)?;
+    let mut bytes = estimate.disk(now)?;
+    files(now, |path, node| {
+        bytes = bytes.saturating_add(estimate.file(path, node)?);
+        Ok(())
+    })?;
+    Ok(bytes)
+}
+
+fn files(state: &State, mut each: impl FnMut(&Path, &Node) -> io::Result<()>) -> io::Result<()> {
+    Tree::open(state.view.volume())?.walk(&mut |path, node, visit| {
+        let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_apart(path);
+        if is_file { each(path, node) } else { Ok(()) }
+    })
+}
+
+impl Estimate {
+    fn new(baseline: &Baseline, now: &State) -> io::Result<Self> {
+        let (earlier, seen, shared, since) = Default::default();
+        let mut new =
+            Estimate { earlier, seen, shared, since, kept: Kept::NOTHING, sampling: PIECES, is_live: now.live };
+        match baseline {
+            Baseline::Nothing => {}
+            Baseline::Compared(state) => new.earlier = Some(KnownTree::open(state, now)?),
+            Baseline::Native(None) => new.shared = Some(Shared::default()),
+            Baseline::Native(Some(state)) => {
+                (new.earlier, new.sampling) = (Some(KnownTree::open(state, now)?), PAGES);
+                let shared = new.shared.insert(Shared::default());
+                // A file system sends a renamed file without its content.
+                files(state, |_, node| {
+                    new.seen.insert(identity(node.attributes()));
+                    if node.attributes().size > PIECE as u64 {
+                        shared.add(&node.reopen(true, false, false)?)?;
+                    }
+                    Ok(())
+                })?;
+            }
+            Baseline::Copied(at) => {
+                let at = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+                new.since = Some((i64::try_from(at.as_secs()).unwrap_or(0), at.subsec_nanos()));
+                new.kept = Kept::open(now.view.volume());
+            }
+        }
+        Ok(new)
+    }
+
+    fn is_unchanged(&self, old: Option<&Attributes>, found: &Attributes) -> bool {
+        // In a snapshot that is a copy, every file has the snapshot's time as that of its last change.
+        let changed = if self.is_live { found.changed } else { found.modified };
+        self.since.is_some_and(|since| changed < since)
+            || old.is_some_and(|old| (old.size, old.modified) == (found.size, found.modified))
+    }
+
+    fn file(&mut self, path: &Path, node: &Node) -> io::Result<u64> {
+        let found = node.attributes();
+        if self.seen.contains(&identity(found)) {
+            return Ok(0);
+        }
+        if found.links > 1 {
+            self.seen.insert(identity(found));
+        }
+        let old = self.earlier.as_ref().map(|earlier| earlier.node(path)).transpose()?.flatten();
+        let old = old.filter(|old| old.attributes().kind == NodeKind::File);
+        if self.is_unchanged(old.as_ref().map(Node::attributes), found) {
+            return Ok(0);
+        }
+        if found.size <= PIECE as u64 {
+            return Ok(ENTRY + found.size);
+        }
+        let earlier = match (old, self.kept.earlier(path)) {
+            (Some(old), _) => Earlier::file(old.reopen(true, false, false)?),
+            (None, Some(sums)) => Earlier::Sums(sums, None),
+            (None, None) => Earlier::Empty,
+        };
+        let file = node.reopen(true, false, false)?;
+        let shared = match (&earlier, &mut self.shared) {
+            (Earlier::Empty, Some(shared)) => shared.add(&file)?,
+            (_, _) => 0,
+        };
+        Ok(ENTRY + content(&file, (found.size, found.allocated), earlier, self.sampling)?.saturating_sub(shared))
+    }
+
+    fn disk(&self, now: &State) -> io::Result<u64> {
+        let Some((path, size)) = disk::image(&now.view)? else { return Ok(0) };
+        let old = self.earlier.as_ref().and_then(|earlier| earlier.disk.as_ref()).map(|(path, _)| path);
+        let (had, found) = (old.map(|old| attributes(old)).transpose()?.flatten(), attributes(&path)?);
+        if found.as_ref().is_some_and(|found| self.is_unchanged(had.as_ref(), found)) {
+            return Ok(0);
+        }
+        let earlier = old.map(File::open).transpose()?.map_or(Earlier::Empty, Earlier::file);
+        content(&File::open(path)?, (size, found.map_or(0, |found| found.allocated)), earlier, self.sampling)
+    }
+}
+
+/// Estimates the bytes of a file that the receiver lacks, from evenly spaced samples of its data.
+fn content(
+    file: &File,
+    (size, allocated): (u64, u64),
+    mut earlier: Earlier<'_>,
+    sampling: Sampling,
+) -> io::Result<u64> {
+    let data = data_size(file, size)?;
+    let (unit, samples) = match earlier {
+        // Devices and some file systems report their holes as data.
+        Earlier::Empty if allocated < data / 8 => PAGES,
+        Earlier::Empty => return Ok(data),
+        Earlier::File(..) | Earlier::Sums(..) => sampling,
+    };
+    // An odd step avoids the period of the guest's file system.
+    let step = data.div_ceil(unit as u64).div_ceil(samples) | 1;
+    let (mut at, mut skip, mut bytes, mut sample) = (0, step / 2, 0u64, Vec::new());
+    while let Some((start, end)) = next_data(file, at, size)? {
+        let (mut number, last) = (start / unit as u64 + skip, end.div_ceil(unit as u64));
+        while number < last {
+            let offset = number * unit as u64;
+            let length = unit.min(usize::try_from(size - offset).unwrap_or(unit));
+            read(file, offset, length, &mut sample, false)?;
+            if !earlier.has(offset, &sample)? {
+                bytes = bytes.saturating_add(step * length as u64);
+            }
+            number += step;
+        }
+        (at, skip) = (last.saturating_mul(unit as u64), number - last);
+    }
+    Ok(bytes.min(data))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::transfer::delta::{self, Before};
+    use crate::{TreeView, copy};
+
+    const MIB: u64 = 1 << 20;
+
+    fn state(volume: &Path) -> State {
+        State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), live: true }
+    }
+
+    fn write(path: &Path, (at, mib): (u64, usize), byte: u8) {
+        let file = File::options().write(true).create(true).truncate(false).open(path).unwrap();
+        file.write_all_at(&vec![byte; mib << 20], at).unwrap();
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(byte.into())).unwrap();
+    }
+
+    fn assert_near(baseline: &Baseline, now: &Path, sent: u64) {
+        let estimated = bytes(baseline, &state(now)).unwrap();
+        assert!(estimated.abs_diff(sent) < sent / 50, "{baseline:?}: {estimated} for {sent}");
+    }
+
+    #[tokio::test]
+    async fn holes_links_and_unchanged_parts_do_not_count() {
+        let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (old, new) = (old.path(), new.path());
+        write(&old.join(disk::DISK), (1 << 30, 40), 1);
+        write(&old.join("table"), (0, 4), 1);
+        write(&old.join("program"), (0, 2), 1);
+        std::fs::hard_link(old.join("program"), old.join("alias")).unwrap();
+        copy::volume(old, new, &[], &mut |_| {}).unwrap();
+        write(&new.join(disk::DISK), ((1 << 30) + 7 * MIB, 3), 2);
+        write(&new.join("table"), (MIB, 1), 2);
+        for (before, baseline) in
+            [(Before::Nothing, Baseline::Nothing), (Before::Tree(state(old)), Baseline::Compared(state(old)))]
+        {
+            let mut stream = Vec::new();
+            delta::send_changes(before, &state(new), &mut stream).await.unwrap();
+            assert_near(&baseline, new, stream.len() as u64);
+        }
+        assert_near(&Baseline::Native(Some(state(old))), new, 4 * MIB);
+    }
+
+    #[tokio::test]
+    async fn without_a_snapshot_the_last_checksums_show_what_has_changed() {
+        let volume = tempfile::tempdir().unwrap();
+        let (volume, table) = (volume.path(), volume.path().join("table"));
+        write(&table, (0, 4), 1);
+        assert_eq!(bytes(&Baseline::Copied(SystemTime::now() + Duration::from_secs(9)), &state(volume)).unwrap(), 0);
+        assert_near(&Baseline::Copied(UNIX_EPOCH), volume, 4 * MIB);
+        let mut description = Vec::new();
+        delta::describe(state(volume), &mut description).await.unwrap();
+        std::fs::write(volume.join(crate::transfer::CHECKSUMS), description).unwrap();
+        write(&table, (MIB, 1), 2);
+        assert_near(&Baseline::Copied(UNIX_EPOCH), volume, MIB);
+    }
+}
