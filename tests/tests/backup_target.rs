@@ -212,7 +212,8 @@ fn a_trial_restore_boots_the_container() {
     run(node, "launch busybox c1 -c backups.target=nas");
     run(node, "storage volume create default data");
     run(node, "storage volume attach default data c1 /srv");
-    let begun = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let begun = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1;
+    wait::until_true("it is older than its backup", TIMEOUT, || Ok(UNIX_EPOCH.elapsed()?.as_secs() >= begun)).unwrap();
     run(node, "backup run nas c1");
     let metric = |name: &str| {
         let page = node.api().call("GET", "/1.0/metrics", &Value::Null).unwrap().bytes;
@@ -226,8 +227,12 @@ fn a_trial_restore_boots_the_container() {
     assert_eq!(run(node, "backup list nas").matches("m ago").count(), 2);
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
     reported(1);
-    let last = metric(r#"basalt_backup_last_success_timestamp_seconds{name="c1",project="default",target="nas"}"#);
-    assert!(last >= Some(begun), "{last:?}");
+    let last = || metric(r#"basalt_backup_last_success_timestamp_seconds{name="c1",project="default",target="nas"}"#);
+    let counts = |wanted: bool| {
+        let is_reported = || Ok(last().is_some_and(|last| (last >= begun) == wanted));
+        wait::until_true("the metric has the last good backup", TIMEOUT, is_reported).unwrap();
+    };
+    counts(true);
 
     // A bit of the disk has changed.
     let part = with_data(&safe)[0].join("c000000");
@@ -241,7 +246,9 @@ fn a_trial_restore_boots_the_container() {
     assert!(!run(node, "storage volume list default").contains("verify-"));
     let listed = run(node, "backup list nas");
     assert!(listed.contains("DAMAGED") && listed.contains("never"), "there is no good backup: {listed}");
+    counts(false);
     run(node, "backup run nas c1");
+    counts(true);
     let listed = run(node, "backup list nas");
     assert!(listed.matches("DAMAGED").count() == 1 && !listed.contains("never"), "{listed}");
     run(node, "backup restore nas c1 again");

@@ -192,6 +192,8 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         metrics: BackupMetrics::register(registry)?,
         describe: basalt_service::backup::describe,
     };
+    let follow = sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
+    supervisor.spawn("last good backups", OnExit::Fatal, follow);
     supervisor.spawn("scheduled backups", OnExit::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())
 }

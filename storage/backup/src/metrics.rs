@@ -1,8 +1,16 @@
 //! Metrics of scheduled backups.
 
-use basalt_model::{BackupTargetName, ClusterState, InstanceId, NodeId, Timestamp, VolumeId};
+mod last_good;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use basalt_model::volume::Record;
+use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_runtime::metrics::counter;
 use prometheus::{IntCounter, IntGaugeVec, Opts, Registry};
+
+use last_good::{Key, LastGood};
 
 /// Counters of this member's scheduled backups, and the last trial restore from each target.
 #[derive(Debug, Clone)]
@@ -13,6 +21,7 @@ pub struct BackupMetrics {
     verified: IntGaugeVec,
     verified_at: IntGaugeVec,
     succeeded_at: IntGaugeVec,
+    last_good: Arc<Mutex<BTreeMap<Key, LastGood>>>,
 }
 
 impl BackupMetrics {
@@ -46,14 +55,17 @@ impl BackupMetrics {
             )?,
             succeeded_at: gauge(
                 "basalt_backup_last_success_timestamp_seconds",
-                "Time of the last successful backup of an instance or volume on this member, or else of its creation.",
+                "Time of the last good backup of an instance or volume on this member, or else of its creation.",
                 &["target", "project", "name"],
             )?,
+            last_good: Arc::default(),
         })
     }
 
     /// Takes over the results of the last backups and trial restores.
     pub fn notify(&self, view: &ClusterState, me: NodeId) {
+        // Held throughout, as two tasks call this.
+        let last_good = self.last_good();
         self.succeeded_at.reset();
         self.verified.reset();
         self.verified_at.reset();
@@ -66,20 +78,26 @@ impl BackupMetrics {
                 self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(at);
             }
             for source in view.backup_sources(me, &backup_target.name) {
-                self.set_last_success(view, source, &backup_target.name);
+                let key = (source, backup_target.name.clone());
+                self.set_last_success(view, &key, last_good.get(&key));
             }
         }
     }
 
-    fn set_last_success(&self, view: &ClusterState, source: VolumeId, target: &BackupTargetName) {
-        let (project, name, created_at) = match (view.instances.get(&InstanceId(source.0)), view.volumes.get(&source)) {
-            (Some(instance), _) => (&instance.project, instance.name.to_string(), instance.created_at),
-            (None, Some(volume)) => (&volume.project, format!("{}/{}", volume.pool, volume.name), volume.created_at),
-            (None, None) => return,
+    fn last_good(&self) -> MutexGuard<'_, BTreeMap<Key, LastGood>> {
+        self.last_good.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_last_success(&self, view: &ClusterState, key: &Key, good: Option<&LastGood>) {
+        let Some(volume) = view.volume(key.0) else { return };
+        let name = match volume.record {
+            Record::Root(instance) => instance.name.to_string(),
+            Record::Custom(volume) => format!("{}/{}", volume.pool, volume.name),
         };
-        let newest = view.series.get(&(source, target.clone())).map(|series| series.newest);
-        let at = newest.filter(|at| *at != Timestamp::NEVER).unwrap_or(created_at);
-        let gauge = self.succeeded_at.with_label_values(&[target.as_str(), project.as_str(), name.as_str()]);
+        let newest = view.series.get(key).map(|series| series.newest).filter(|at| *at != Timestamp::NEVER);
+        let good = good.filter(|good| Some(good.newest) == newest);
+        let at = good.map_or(newest, |good| good.at).unwrap_or(volume.created_at());
+        let gauge = self.succeeded_at.with_label_values(&[key.1.as_str(), volume.project().as_str(), name.as_str()]);
         gauge.set(i64::try_from(at.secs()).unwrap_or(i64::MAX));
     }
 }
@@ -87,20 +105,28 @@ impl BackupMetrics {
 #[cfg(test)]
 mod tests {
     use basalt_model::backup_target::Series;
-    use basalt_model::testing;
+    use basalt_model::{BackupTargetName, VolumeId, testing};
 
     use super::*;
 
     #[test]
-    fn the_age_counts_from_the_last_success_or_else_from_the_creation() {
+    fn the_age_counts_from_the_last_good_backup_or_else_from_the_creation() {
         let metrics = BackupMetrics::register(&Registry::new()).unwrap();
         let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
         let (source, nas) = (VolumeId::from(web.id), BackupTargetName::new("nas").unwrap());
         web.created_at = Timestamp(5_000_000);
         state.instances.insert(web.id, web);
-        for (newest, seconds) in [(Timestamp::NEVER, 5), (Timestamp(9_000_000), 9)] {
-            state.series.insert((source, nas.clone()), Series { newest, ..Series::new(source) });
-            metrics.set_last_success(&state, source, &nas);
+        let (key, second) = ((source, nas), |number: u64| Timestamp(number * 1_000_000));
+        let read = |newest, at: Option<u64>| Some(LastGood { newest: second(newest), at: at.map(second) });
+        for (newest, good, seconds) in [
+            (Timestamp::NEVER, None, 5),
+            (second(9), None, 9),
+            (second(9), read(9, Some(7)), 7),
+            (second(9), read(9, None), 5),
+            (second(11), read(9, None), 11),
+        ] {
+            state.series.insert(key.clone(), Series { newest, ..Series::new(source) });
+            metrics.set_last_success(&state, &key, good.as_ref());
             assert_eq!(metrics.succeeded_at.with_label_values(&["nas", "default", "web"]).get(), seconds);
         }
     }

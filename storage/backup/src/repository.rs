@@ -174,7 +174,7 @@ impl Repository {
     /// Removes the backups that retention no longer keeps.
     pub async fn prune(&self, series: VolumeId, keep: Keep, now: Timestamp) -> Result<(), Error> {
         let all = self.saved(series).await?;
-        let damaged = self.damaged_groups(series, &all).await?;
+        let damaged = self.damaged_groups(series, &all, &self.series().await?).await?;
         for saved in expired(&all, &damaged, keep, now) {
             self.discard(series, saved).await?;
         }

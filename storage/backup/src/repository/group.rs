@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_model::VolumeId;
+use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::{Error, Guid, Progress};
 use uuid::Uuid;
 
@@ -72,10 +72,22 @@ impl Repository {
         Ok(())
     }
 
-    /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume.
-    pub(super) async fn damaged_groups(&self, root: VolumeId, all: &[Saved]) -> Result<BTreeSet<Guid>, Error> {
+    /// Returns when the newest backup was made that is not known to be damaged. `stored` are all [series](Self::series).
+    pub async fn last_good(&self, root: VolumeId, stored: &[VolumeId]) -> Result<Option<Timestamp>, Error> {
+        let all = self.saved(root).await?;
+        let damaged = self.damaged_groups(root, &all, stored).await?;
+        Ok(all.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at))
+    }
+
+    /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume in one of the `stored` series.
+    pub(super) async fn damaged_groups(
+        &self,
+        root: VolumeId,
+        all: &[Saved],
+        stored: &[VolumeId],
+    ) -> Result<BTreeSet<Guid>, Error> {
         let mut damaged = self.damaged(root, all).await?;
-        for series in self.series().await? {
+        for &series in stored {
             if belongs_to(series, root) {
                 damaged.extend(self.damaged(series, &self.saved(series).await?).await?);
             }
