@@ -20,7 +20,6 @@ pub mod apply;
 pub mod backup;
 pub mod backup_target;
 pub mod change;
-pub mod cloud_init;
 pub mod codec;
 pub mod command;
 pub mod decision;
@@ -58,7 +57,9 @@ pub mod warning;
 
 pub use address_set::SetKey;
 pub use apply::Applied;
-pub use basalt_schema::{architecture, generation, hardware, id, id_map, keys, kind, level, limit, mount, schedule};
+pub use basalt_schema::{
+    architecture, cloud_init, generation, hardware, id, id_map, keys, kind, level, limit, mount, schedule,
+};
 pub use command::Command;
 pub use generation::{Epoch, Generation, Timestamp, Version};
 pub use id::{

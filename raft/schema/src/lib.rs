@@ -9,6 +9,7 @@
 //! **Failure.** An invalid value is an error that names the key and says why.
 
 pub mod architecture;
+pub mod cloud_init;
 pub mod generation;
 pub mod hardware;
 pub mod id;

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::instance::Config;
 use crate::keys::OptionalKey;
 use crate::keys::instance::{
     CLOUD_INIT_NETWORK_CONFIG, CLOUD_INIT_SSH_KEYS, CLOUD_INIT_USER_DATA, CLOUD_INIT_VENDOR_DATA, USER,
 };
 use crate::keys::parse::parse_ssh_key;
+
+type Config = BTreeMap<String, String>;
 
 /// How cloud-init merges lists that it finds twice: it appends the second one.
 const MERGE: &str = "dict(recurse_array)+list(append)";
@@ -164,7 +165,10 @@ fn with_users(text: &str, mut users: Vec<Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::map;
+
+    fn map(pairs: &[(&str, &str)]) -> Config {
+        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    }
 
     const KEY: (&str, &str) = ("cloud-init.ssh-keys.me", "root:ssh-ed25519 AAAA me");
 
