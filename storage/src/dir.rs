@@ -94,9 +94,10 @@ pub(crate) async fn open(
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let (pool, runner, memory) = (name.clone(), host.runner.clone(), Memory::new(host, name, base.place()));
+    let state_dir = host.state_dir.clone();
     spawn_blocking("open pool", move || {
         prepare(&base, &stamp, &memory)?;
-        let store = DirStore::open(pool, &base, runner)?;
+        let store = DirStore::open(pool, &base, &state_dir, runner)?;
         memory.keep().map(|()| store)
     })
     .await?
@@ -282,6 +283,7 @@ struct Inner {
     pool: PoolName,
     base: PathBuf,
     idmap_mounts: bool,
+    is_on_state_disk: bool,
     runner: Arc<dyn CommandRunner>,
     /// Number of the next directory in `tmp`.
     temps: AtomicU64,

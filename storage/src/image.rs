@@ -25,7 +25,7 @@ mod metadata;
 pub mod pack;
 pub mod publish;
 mod qcow2;
-mod reserve;
+pub mod reserve;
 pub mod rules;
 pub mod scan;
 mod squashfs;
@@ -40,7 +40,6 @@ use std::path::PathBuf;
 pub use self::scan::inspect;
 pub use limits::Limits;
 pub use metadata::ImageMetadata;
-pub(crate) use reserve::spare;
 pub use squashfs::readable as squashfs_readable;
 pub use store::{ImageInfo, ImageStore, Import};
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{PoolName, keys};
 use basalt_runtime::spawn_blocking;
 
-use crate::{Error, filesystem, image};
+use crate::image::reserve;
+use crate::{Error, filesystem};
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -37,12 +38,25 @@ pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, P
     Ok(paths.into_iter().filter_map(pool).collect())
 }
 
+/// Returns the pools whose files can still grow, if together they would use the reserve of their disk. Blocks.
+pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
+    let (mut pools, mut unwritten) = (Vec::new(), 0_u64);
+    for (pool, path) in [found(state_dir, "img")?, found(state_dir, "btrfs")?].concat() {
+        let file = std::fs::metadata(path)?;
+        let holes = file.len().saturating_sub(file.blocks().saturating_mul(512));
+        unwritten = unwritten.saturating_add(holes);
+        pools.extend((holes > 0).then_some(pool));
+    }
+    let fits = pools.is_empty() || unwritten <= reserve::spare_blocking(&state_dir.join("disks"))?;
+    Ok(if fits { Vec::new() } else { pools })
+}
+
 /// Makes an empty file of this size, or of the default one. A file that is there is emptied.
 pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     let size = match size {
         Some(size) => size,
-        None => default_size(filesystem::free(directory)?, image::spare(directory)?),
+        None => default_size(filesystem::free(directory)?, reserve::spare_blocking(directory)?),
     };
     let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     file.set_len(size)?;
@@ -100,7 +114,20 @@ mod tests {
         std::fs::write(&path, "left by an earlier attempt").unwrap();
         make(&path, Some(GIB)).unwrap();
         let found = std::fs::metadata(&path).unwrap();
-        assert_eq!((found.len(), std::os::unix::fs::MetadataExt::blocks(&found)), (GIB, 0));
+        assert_eq!((found.len(), found.blocks()), (GIB, 0));
+    }
+
+    #[test]
+    fn files_overcommit_their_disk_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disks, pools) = (dir.path().join("disks"), || overcommitted_pools(dir.path()).unwrap().len());
+        assert_eq!(pools(), 0);
+        std::fs::create_dir(&disks).unwrap();
+        let size = reserve::spare_blocking(&disks).unwrap() / 3 * 2;
+        for (file, overcommitted) in [("a.img", 0), ("b.btrfs", 2)] {
+            make(&disks.join(file), Some(size)).unwrap();
+            assert_eq!(pools(), overcommitted);
+        }
     }
 
     #[tokio::test]

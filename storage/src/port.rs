@@ -19,7 +19,7 @@ use crate::image::ImageFiles;
 use crate::volume::raised_size;
 use crate::{
     Accounting, Attached, Build, Built, Content, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point, Progress,
-    Selection, TreeView,
+    Selection, Space, TreeView,
 };
 
 /// An open pool. Clones are the same pool.
@@ -55,15 +55,6 @@ impl Store {
             copied => copied,
         }
     }
-}
-
-/// Size of a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
-    /// Total number of bytes.
-    pub total: u64,
-    /// Number of bytes in use.
-    pub used: u64,
 }
 
 /// The volumes of a pool.
@@ -109,6 +100,12 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Size and use of the whole pool. The agent calls this every few seconds, and drivers do their periodic work in it.
     async fn space(&self) -> Result<Space, Error>;
+
+    /// The pool's directory, if it is in the file system of the state directory. Uploads and saved memory leave the
+    /// [reserve](crate::image::reserve) there.
+    fn on_state_disk(&self) -> Option<&std::path::Path> {
+        None
+    }
 
     /// What is wrong with the underlying disks of a pool that still works, such as a mirror with one disk. `None` if
     /// nothing is, or if the driver cannot detect it.

@@ -9,8 +9,8 @@ use basalt_model::image::Format;
 use basalt_model::instance::Kind;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Fingerprint, MemberName, PoolName};
-use basalt_runtime::HostRunner;
-use basalt_storage::image::{ImageStore, inspect};
+use basalt_runtime::{CommandRunner, HostRunner, Invocation};
+use basalt_storage::image::{ImageFiles, ImageStore, inspect};
 use basalt_storage::{ErrorKind, Progress, StorageHost, open_pool, testing};
 
 fn names(dir: &Path) -> Vec<String> {
@@ -192,27 +192,51 @@ async fn images_leave_a_reserve_on_their_disk() {
     assert!(import.size() > 16 << 20 && other.is_ok(), "{} bytes: {other:?}", import.size());
 }
 
+/// Returns a tarball and, if this host can make one, a squashfs image, each with a file of this content.
+pub(crate) async fn images_with(dir: &Path, content: &[u8]) -> Vec<(Fingerprint, ImageFiles)> {
+    let (images, root, squashfs) = (ImageStore::new(dir.join("store")), dir.join("root"), dir.join("squashfs"));
+    std::fs::create_dir_all(&root).unwrap();
+    std::fs::write(root.join("large"), content).unwrap();
+    let mut parts = vec![(tarball(&[METADATA, ("rootfs/large", content)]), None)];
+    let pack = Invocation::new("mksquashfs").args([&root, &squashfs].map(|path| path.display().to_string()));
+    match HostRunner.run(pack).await {
+        Ok(_) => parts.push((tarball(&[METADATA]), Some(std::fs::read(squashfs).unwrap()))),
+        Err(error) => basalt_facility::skip("images", &format!("no squashfs can be made: {error}")),
+    }
+    let mut all = Vec::new();
+    for (metadata, root) in parts {
+        let mut import = images.begin_import().await.unwrap();
+        import.write(&metadata).await.unwrap();
+        if let Some(root) = root {
+            import.start_rootfs().await.unwrap();
+            import.write(&root).await.unwrap();
+        }
+        let fp = import.finish(None).await.unwrap().fingerprint;
+        all.push((fp.clone(), images.get(&fp).await.unwrap().unwrap()));
+    }
+    all
+}
+
 /// A `dir` pool is on the disk of the state directory, unless it has a `source`.
 #[tokio::test]
 async fn unpacked_images_leave_a_reserve_in_their_pool() {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
     let (dir, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let images = ImageStore::new(dir.path());
-    let mut import = images.begin_import().await.unwrap();
-    import.write(&tarball(&[METADATA, ("rootfs/large", &vec![1; 3800 << 10])])).await.unwrap();
-    let fp = import.finish(None).await.unwrap().fingerprint;
-    let files = images.get(&fp).await.unwrap().unwrap();
+    let images = images_with(dir.path(), &vec![1; 3800 << 10]).await;
     if let Err(error) = mount(Some("none"), small.path(), Some("tmpfs"), MsFlags::empty(), Some("size=4m,mode=711")) {
         basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
         return;
     }
     let (runner, member) = (Arc::new(HostRunner), MemberName::new("n1").unwrap());
     let host = StorageHost { state_dir: small.path().to_owned(), runner, member };
-    let unpack = async {
-        let store = open_pool(&host, &PoolName::new("small").unwrap(), PoolKind::Dir, &BTreeMap::new()).await?;
-        store.images.ensure(&fp, &files, &Progress::new()).await
-    };
-    let unpacked = unpack.await;
+    let mut outcomes = Vec::new();
+    for (fp, files) in &images {
+        let unpack = async {
+            let store = open_pool(&host, &PoolName::new("small").unwrap(), PoolKind::Dir, &BTreeMap::new()).await?;
+            store.images.ensure(fp, files, &Progress::new()).await
+        };
+        outcomes.push(unpack.await.map_err(|error| error.kind()));
+    }
     umount2(small.path(), MntFlags::MNT_DETACH).unwrap();
-    assert_eq!(unpacked.unwrap_err().kind(), ErrorKind::NoSpace);
+    assert_eq!(outcomes, vec![Err(ErrorKind::NoSpace); images.len()]);
 }

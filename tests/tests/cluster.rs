@@ -427,6 +427,7 @@ fn a_full_disk_refuses_writes_and_recovers() {
     node.start().unwrap();
     node.wait_ready().unwrap();
     node.init().unwrap();
+    uploads_leave_a_reserve(node, bed.dir());
     let filler = node.dir.join("filler");
     fill(&filler);
     // The log has preallocated space, but less than the whole disk.
@@ -441,6 +442,26 @@ fn a_full_disk_refuses_writes_and_recovers() {
     }
     writes_on(node, "after");
     drop(bed);
+}
+
+/// The default pool is on the disk of the state directory, which has 64 MiB. The uploads would fit, but use the reserve.
+fn uploads_leave_a_reserve(node: &Node, outside: &Path) {
+    let run = |line: String| node.basalt(&line.split(' ').collect::<Vec<_>>());
+    let disk = nix::sys::statvfs::statvfs(&node.dir).unwrap();
+    let free = usize::try_from(disk.blocks_available() * disk.fragment_size()).unwrap();
+    let iso = outside.join("large.iso");
+    std::fs::write(&iso, vec![1; free - (3 << 20)]).unwrap();
+    let refused = run(format!("storage volume import default {} large --type iso", iso.display()));
+    assert!(format!("{:#}", refused.unwrap_err()).contains("must leave 6MiB free"));
+
+    let (backup, ballast) = (outside.join("volume.tar.gz").display().to_string(), node.dir.join("ballast"));
+    run("storage volume create default v".into()).unwrap();
+    run(format!("storage volume export default v {backup}")).unwrap();
+    std::fs::copy(&iso, &ballast).unwrap();
+    let import = || run(format!("storage volume import default {backup} w"));
+    assert!(format!("{:#}", import().unwrap_err()).contains("must leave 6MiB free"));
+    std::fs::remove_file(ballast).unwrap();
+    import().unwrap();
 }
 
 fn fill(file: &Path) {

@@ -1,6 +1,7 @@
 //! Projects.
 
 mod clear;
+mod unbounded;
 
 use basalt_model::command::ProjectCommand;
 use basalt_model::keys::{Entry, project};
@@ -177,10 +178,11 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         generation: Generation(1),
         name: name.clone(),
     };
+    let warnings = unbounded::warnings(&call.view, &project, None);
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
     call.happened("project-created", location.clone(), Some(&name));
-    outcome::created(&location)
+    outcome::warned(outcome::created(&location), warnings)
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
@@ -207,15 +209,17 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
 
 async fn update(call: &Call, present: &Project, description: String, given: basalt_types::Map) -> Outcome {
     call.check_tag(|| tag(present))?;
+    let changed = Project { config: config(&call.view, &present.name, given, &present.config)?, ..present.clone() };
+    let warnings = unbounded::warnings(&call.view, &changed, Some(present));
     let update = ProjectCommand::Update {
-        name: present.name.clone(),
+        name: changed.name,
         expect: call.bound_to(present.generation),
         description,
-        config: config(&call.view, &present.name, given, &present.config)?,
+        config: changed.config,
     };
     call.propose(Command::Project(update)).await?;
     call.happened("project-updated", format!("/1.0/projects/{}", present.name), Some(&present.name));
-    outcome::done()
+    outcome::warned(outcome::done(), warnings)
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

@@ -189,3 +189,19 @@ async fn a_tenant_lists_and_restores_only_its_own_backups() {
     tenant.get(&format!("{VOLUMES}/old-data?project=lab")).await.ok();
     assert!(restore(&own, "third").await.error(400).contains("limits.instances"));
 }
+
+#[tokio::test]
+async fn what_a_disk_quota_does_not_bound_is_named() {
+    let world = World::of(1).await;
+    let (client, project) = (world.client(), "/1.0/projects/default");
+    let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
+    client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
+    let config = json!({"restricted": "true", "limits.disk": "9GiB"});
+    let limited = client.patch(project, json!({"config": config})).await;
+    assert!(limited.header("warning").contains("limits.disk.pool.default=0"), "{limited:?}");
+    let allowed = client.patch(project, json!({"config": {"restricted.snapshots": "allow"}})).await;
+    assert!(allowed.header("warning").contains("set limits.snapshots"), "{allowed:?}");
+    assert!(!allowed.header("warning").contains("pool"), "it was said before");
+    let made = client.post("/1.0/instances", json!({"name": "c1", "source": {"type": "none"}})).await;
+    assert!(made.header("warning").contains("does not limit containers"), "{made:?}");
+}

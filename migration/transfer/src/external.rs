@@ -16,6 +16,7 @@ use async_trait::async_trait;
 use basalt_model::volume::Volume;
 use basalt_model::{Cluster, ClusterState, VolumeId};
 use basalt_step::StepError;
+use basalt_storage::image::reserve;
 use basalt_storage::{NewVolume, Store};
 use tokio::sync::{oneshot, watch};
 
@@ -120,9 +121,15 @@ impl IncomingVolumes {
         let Ok(Offer { content, mut filled }) = offer else {
             return Err(basalt_pools::NEVER_ARRIVED.into());
         };
+        let fill = async {
+            match store.volumes.on_state_disk() {
+                Some(directory) => reserve::guard(directory, content.fill(store, to)).await,
+                None => content.fill(store, to).await,
+            }
+        };
         let result = tokio::select! {
             biased;
-            result = content.fill(store, to) => result,
+            result = fill => result,
             () = filled.closed() => Err("the transfer was cancelled".into()),
         };
         // Nobody needs the result of a cancelled transfer.

@@ -12,6 +12,7 @@ use basalt_port::PortError;
 use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use basalt_step::StepError;
 use basalt_step::port_error::{error, refused};
+use basalt_storage::image::reserve::Meter;
 use basalt_storage::{Attached, Build, Built, NewVolume, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use bytes::Bytes;
@@ -71,7 +72,8 @@ impl Volumes for NodeVolumes {
         let pool = volume.pool.clone();
         let file = File::options().write(true).open(disk).await.map_err(|error| failed(&pool, &error))?;
         let incoming_volume = Complete { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
-        Ok(Box::new(Upload { pool, file, length: 0, incoming_volume }))
+        let meter = store.volumes.on_state_disk().map(Meter::new);
+        Ok(Box::new(Upload { pool, file, meter, length: 0, incoming_volume }))
     }
 
     async fn images(&self, pool: &PoolName) -> Vec<Fingerprint> {
@@ -110,6 +112,7 @@ fn failed(pool: &PoolName, error: &io::Error) -> PortError {
 struct Upload {
     pool: PoolName,
     file: File,
+    meter: Option<Meter>,
     length: u64,
     incoming_volume: Complete,
 }
@@ -117,6 +120,9 @@ struct Upload {
 #[async_trait]
 impl VolumeUpload for Upload {
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError> {
+        if let Some(meter) = &mut self.meter {
+            meter.admit(bytes.len() as u64).await.map_err(error)?;
+        }
         self.file.write_all(&bytes).await.map_err(|error| failed(&self.pool, &error))?;
         self.length += bytes.len() as u64;
         Ok(())

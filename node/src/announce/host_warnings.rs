@@ -177,6 +177,14 @@ fn reported(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
+    // Enlarging a file that its disk cannot hold would make things worse.
+    let filling = if health.is_overcommitted {
+        let why = "The files of the pools can grow by more than the disk of the state directory can spare: free some space on \
+                   that disk or enlarge it, or move to a pool on another disk";
+        Some(health.filling.as_ref().map_or_else(|| why.to_owned(), |filling| format!("{filling}. {why}")))
+    } else {
+        filling
+    };
     let unknown = match health.unknown {
         0 => None,
         1 => Some("The cluster does not know a volume in it: see `basalt recover`".to_owned()),
@@ -249,6 +257,10 @@ mod tests {
         let filling = |grow: Option<&str>| reported(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
         assert_eq!(filling(None), "Less than 5% is free");
         assert!(filling(Some("basalt storage set p size=SIZE")).ends_with("with `basalt storage set p size=SIZE`"));
+        for health in [health.clone(), Health::default()] {
+            let [_, (_, why), _] = reported(&Health { is_overcommitted: true, ..health }, Some("grow".into()));
+            assert!(why.unwrap().ends_with("a pool on another disk"));
+        }
     }
 
     #[tokio::test]

@@ -7,12 +7,12 @@ use basalt_agent::instance::shutdown::stop_guests;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver};
 use basalt_migration::pause::while_paused;
-use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::command::{InstanceCommand, ProjectCommand, SnapshotCommand};
 use basalt_model::instance::{Engine, Intent, Kind, Memory, Phase, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
-use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
+use basalt_model::{Cluster, Command, Epoch, InstanceId, ProjectName, SnapshotId, SnapshotName, Timestamp};
 
 use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;
@@ -94,6 +94,28 @@ async fn a_vm_whose_memory_cannot_be_saved_runs_on() {
     let (phase, why) = node.settled(id).await;
     assert!(phase == Phase::Running && why.as_ref().is_some_and(|why| why.contains("a device refuses")), "{why:?}");
     assert_eq!(node.vms.calls(id, Op::Stop).unwrap(), 0);
+}
+
+#[tokio::test]
+async fn no_more_memory_is_saved_than_the_quota_has_counted() {
+    let mut node = Node::begin().await;
+    let (id, name, config) = (vm(&node).await, ProjectName::default_project(), map(&[("limits.disk", "1GiB")]));
+    let limit = ProjectCommand::Update { name, expect: None, description: String::new(), config };
+    node.cluster.apply(&Command::Project(limit)).unwrap();
+    let size_state = |node: &Node, size: &str| {
+        let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
+        spec.devices.get_mut("root").unwrap().insert("size.state".into(), size.into());
+        node.propose(InstanceCommand::UpdateSpec { id, expect: None, spec });
+    };
+    node.kill_agent().await;
+    size_state(&node, "1");
+    node.ask_for(id, Intent::Stopped, Memory::Save);
+    size_state(&node, "900MiB");
+    node.start_agent();
+    soon(|| node.vms.calls(id, Op::Save).unwrap() > 0).await;
+    assert_eq!((node.settled(id).await.0, node.has_memory(id)), (Phase::Running, false));
+    node.ask_for(id, Intent::Stopped, Memory::Save);
+    assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
 }
 
 #[tokio::test]

@@ -8,10 +8,12 @@
 //! absolute figures: a share of a host or a set of its CPUs cannot be summed. Storage volumes must have a size if the
 //! project limits those of disks. Limits apply to declared amounts, not to actual usage.
 //!
-//! From feature level 10, images and standby copies count as disk space, so an upgrade can leave a project over its limit.
-//! Such a project may make every change that does not add to the excess.
+//! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a project over
+//! its limit. Such a project may make every change that does not add to the excess.
 
+mod memory;
 mod stored;
+mod unenforced;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -26,6 +28,10 @@ use crate::rejected::{Outcome, invalid};
 use crate::volume::{CustomVolume, Origin, Stage};
 use crate::{ClusterState, PoolName, ProjectName, Rejected, VolumeId};
 
+pub(crate) use memory::record_size as record_memory_size;
+pub use memory::save_limit;
+pub use unenforced::opens_pool;
+
 /// Resources that projects can limit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
@@ -33,9 +39,9 @@ pub enum Resource {
     Backups,
     Containers,
     Cpu,
-    /// Bytes of root disks, storage volumes and their standby copies in all pools, and of images.
+    /// Bytes of root disks, saved memory, storage volumes and their standby copies in all pools, and of images.
     Disk,
-    /// Bytes of root disks, storage volumes and their standby copies in one pool.
+    /// Bytes of root disks, saved memory, storage volumes and their standby copies in one pool.
     DiskIn(PoolName),
     /// Bytes.
     Images,
@@ -189,6 +195,7 @@ fn root(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)>
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
     // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
     let size = size.filter(|size| *size > 0 || state.feature_level < LEVEL_9);
+    let size = size.map(|size| size.saturating_add(memory::saved(state, instance)));
     let size = size.map(|size| size.saturating_mul(1 + stored::standbys(state, instance)));
     Some((pool, size.map_or(Demand::Unset, Demand::Of)))
 }
@@ -340,6 +347,11 @@ pub fn limited(project: &Project) -> bool {
     project.config.keys().any(|key| key.starts_with("limits."))
 }
 
+/// Whether a project has a disk quota that covers a pool.
+pub fn limits_disks(project: &Project, pool: &PoolName) -> bool {
+    [Resource::Disk, Resource::DiskIn(pool.clone())].iter().any(|resource| project.config.contains_key(&resource.key()))
+}
+
 /// Whether a pool is hidden from a project, by a limit of zero.
 pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
     limits(project).get(&Resource::DiskIn(pool.clone())) == Some(&0)
@@ -349,7 +361,7 @@ pub fn hides_pool(project: &Project, pool: &PoolName) -> bool {
 ///
 /// # Errors
 /// The first limit that is exceeded, with its value and the resulting use; or the instance that does not declare a
-/// limited resource.
+/// limited resource; or the new disk whose size its pool would not enforce.
 pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     for (resource, limit) in limits(project) {
         let Usage { used, undeclared } = usage(state, project, &resource);
@@ -367,7 +379,7 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
             return Err(invalid(&resource.key(), why));
         }
     }
-    Ok(())
+    unenforced::check(before, state, project)
 }
 
 /// Returns the use that a project may keep regardless of `limit`: what it had before, unless the limit is new or lower.
@@ -384,8 +396,8 @@ fn tolerated(before: &ClusterState, project: &ProjectName, resource: &Resource, 
 fn advice(state: &ClusterState, resource: &Resource) -> &'static str {
     match resource {
         _ if state.feature_level < LEVEL_10 => "",
-        Resource::Disk => ", counting images and standby copies: free some space, or raise the limit",
-        Resource::DiskIn(_) => ", counting standby copies: free some space, or raise the limit",
+        Resource::Disk => ", counting images, saved memory and standby copies: free some space, or raise the limit",
+        Resource::DiskIn(_) => ", counting saved memory and standby copies: free some space, or raise the limit",
         Resource::Backups | Resource::Images | Resource::Snapshots => ": delete some, or raise the limit",
         Resource::Containers
         | Resource::Cpu

@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
+mod memory;
 mod stored;
 mod tenants;
+mod unenforced;
 
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, ProjectCommand};
 use basalt_model::instance::{Instance, Kind, Spec};

@@ -2,12 +2,13 @@
 //! Watched in the background, for warnings, metrics and errors.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_model::{Cluster, ClusterState, PoolName};
-use basalt_runtime::{Shutdown, chain};
-use basalt_storage::{FoundVolume, Store};
+use basalt_runtime::{Shutdown, chain, spawn_blocking};
+use basalt_storage::{FoundVolume, Store, overcommitted_pools};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -32,6 +33,8 @@ pub struct Health {
     pub fault: Option<String>,
     /// Why it needs more space.
     pub filling: Option<String>,
+    /// Whether its file and those of the other pools can grow by more than their disk can spare.
+    pub is_overcommitted: bool,
     /// How many volumes the cluster does not know.
     pub unknown: usize,
 }
@@ -62,10 +65,11 @@ struct Watched {
     found: Option<Found>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct Found {
     fault: Option<String>,
     unknown: usize,
+    is_overcommitted: bool,
 }
 
 impl PoolWatch {
@@ -81,8 +85,8 @@ impl PoolWatch {
                 Some((name, found)) = looks.next() => end(&mut watched, &name, found),
                 _ = tick.tick() => {
                     for (name, store) in self.follow(&mut watched) {
-                        let cluster = Arc::clone(&self.cluster);
-                        looks.push(async move { (name, look(&*cluster, &store).await) });
+                        let (cluster, state_dir) = (Arc::clone(&self.cluster), self.pools.host().state_dir.clone());
+                        looks.push(async move { (name.clone(), look(&*cluster, (&name, &store), state_dir).await) });
                     }
                 }
             }
@@ -109,8 +113,7 @@ impl PoolWatch {
             }
             match pool.asked {
                 Some(since) if now.duration_since(since) > HANGS => {
-                    let unknown = pool.found.as_ref().map_or(0, |found| found.unknown);
-                    pool.found = Some(Found { fault: Some("it is not responding".into()), unknown });
+                    pool.found.get_or_insert_default().fault = Some("it is not responding".into());
                 }
                 Some(_) => {}
                 None if pool.next.is_none_or(|next| next <= now) => {
@@ -126,8 +129,8 @@ impl PoolWatch {
     /// Publishes what is known of pools that were looked at.
     fn notify(&self, watched: &BTreeMap<PoolName, Watched>) {
         let health = watched.iter().filter_map(|(name, pool)| {
-            let Found { fault, unknown } = pool.found.clone()?;
-            Some((name.clone(), Health { fault, unknown, filling: pool.growth.warning() }))
+            let Found { fault, unknown, is_overcommitted } = pool.found.clone()?;
+            Some((name.clone(), Health { fault, unknown, is_overcommitted, filling: pool.growth.warning() }))
         });
         let health: BTreeMap<PoolName, Health> = health.collect();
         for (name, health) in &health {
@@ -141,7 +144,10 @@ impl PoolWatch {
     }
 }
 
-async fn look(cluster: &dyn Cluster, store: &Store) -> Found {
+async fn look(cluster: &dyn Cluster, (name, store): (&PoolName, &Store), state_dir: PathBuf) -> Found {
+    // A file that cannot be read is reported as a fault of its pool.
+    let overcommitted = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
+    let is_overcommitted = matches!(overcommitted, Ok(Ok(pools)) if pools.contains(name));
     let fault = store.volumes.fault().await;
     let found = store.volumes.list().await;
     // An earlier view could miss volumes that were created in the meantime.
@@ -150,7 +156,7 @@ async fn look(cluster: &dyn Cluster, store: &Store) -> Found {
         Ok(found) => (unknown(&view, found).count(), None),
         Err(error) => (0, Some(chain(&error))),
     };
-    Found { fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed), unknown }
+    Found { fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed), unknown, is_overcommitted }
 }
 
 fn end(watched: &mut BTreeMap<PoolName, Watched>, name: &PoolName, found: Found) {

@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use basalt_model::command::ImageCommand;
 use basalt_model::image::Image;
 use basalt_model::instance::{self, Instance};
+use basalt_model::keys::project::LIMITS_IMAGES;
 use basalt_model::project::Project;
-use basalt_model::quota::Resource;
-use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView, restriction};
+use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView, quota, restriction};
 use basalt_step::StepError;
 use basalt_storage::image::{ImageFiles, ImageStore};
 use basalt_storage::{Origin, Progress, Store};
@@ -62,9 +62,8 @@ fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterato
 /// for the root disks that are made from them.
 fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
     let has_quota = |project: &Project| {
-        let is_set = |resource: &Resource| project.config.contains_key(&resource.key());
         restriction::restricted(project)
-            && [Resource::Disk, Resource::DiskIn(pool.clone()), Resource::Images].iter().any(is_set)
+            && (quota::limits_disks(project, pool) || project.config.contains_key(LIMITS_IMAGES.name()))
     };
     let is_of_tenant = |image: &Image| view.projects.get(image.charged_to()).is_some_and(has_quota);
     let uses = |user: &Instance| {
@@ -199,7 +198,13 @@ impl ImageCache {
     /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
     pub async fn evict(&self, cluster: &dyn Cluster, pools: &Pools) {
         for (pool, store) in pools.open() {
-            let here: BTreeSet<Fingerprint> = store.images.list().await.unwrap_or_default().into_iter().collect();
+            let here = match store.images.list().await {
+                Ok(here) => here,
+                Err(error) => {
+                    tracing::warn!(%pool, %error, "cannot list the unpacked images: unused ones stay until the next attempt");
+                    continue;
+                }
+            };
             for fingerprint in here {
                 let Ok(_idle) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
                 if is_uncharged(&cluster.view(), cluster.standing().me, &pool, &fingerprint)

@@ -58,7 +58,7 @@ impl Inner {
     }
 
     fn limits(&self) -> Result<Limits, Error> {
-        let bytes = image::spare(&self.base).map_err(|error| self.failed("measure", error))?;
+        let bytes = image::reserve::spare_blocking(&self.base).map_err(|error| self.failed("measure", error))?;
         Ok(Limits { bytes, ..Limits::default() })
     }
 

@@ -20,12 +20,20 @@ use crate::{
 
 impl DirStore {
     /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
-    pub(super) fn open(pool: PoolName, base: &Base, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
+    pub(super) fn open(
+        pool: PoolName,
+        base: &Base,
+        state_dir: &Path,
+        runner: Arc<dyn CommandRunner>,
+    ) -> Result<Self, Error> {
         let failed = |error| Error::io(format!("pool {pool}"), "open", error);
         let abilities = (base.find)(&base.path).map_err(failed)?;
         let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(failed)?;
+        let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
+        let is_on_state_disk = device(&base.path).is_ok_and(|own| device(state_dir) == Ok(own));
         let (temps, unused) = Default::default();
-        let inner = Inner { pool, base: base.path.clone(), idmap_mounts, runner, temps, unused, abilities };
+        let inner =
+            Inner { pool, base: base.path.clone(), idmap_mounts, is_on_state_disk, runner, temps, unused, abilities };
         for left in inner.names("tmp")? {
             inner.remove_temp(&inner.base.join("tmp").join(left));
         }
@@ -127,6 +135,10 @@ impl Volumes for DirStore {
             Ok(space)
         })
         .await
+    }
+
+    fn on_state_disk(&self) -> Option<&Path> {
+        self.inner.is_on_state_disk.then_some(&self.inner.base)
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {

@@ -1,49 +1,101 @@
-//! Space that images leave free on their disk, which also holds the Raft log and the runtime files of guests, and in pools.
+//! Space that stays free on the disk of the state directory, which also holds the Raft log and the runtime files of guests.
+//! Images leave the same in every pool.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_runtime::spawn_blocking;
 
-use crate::Error;
+use crate::{Error, Space};
 
 /// The reserve is a tenth of the disk, up to this many bytes.
 const LARGEST: u64 = 1 << 30;
 /// Time between two checks while another program writes.
-const INTERVAL: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Bytes that a [`Meter`] lets pass between two checks.
+const STEP: u64 = 1 << 20;
 
-/// Returns the free bytes of the disk that holds a directory, and its reserve. Blocks.
-fn measure(directory: &Path) -> io::Result<(u64, u64)> {
+/// Measures the disk that holds a directory. What only root may use counts as used. Blocks.
+fn measure(directory: &Path) -> io::Result<Space> {
     let space = rustix::fs::statvfs(directory)?;
     let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
-    Ok((free, (total / 10).min(LARGEST)))
+    Ok(Space { total, used: total.saturating_sub(free) })
+}
+
+async fn space(directory: &Path) -> Result<Space, Error> {
+    let owned = directory.to_owned();
+    let space = spawn_blocking("measure disk", move || measure(&owned)).await?;
+    space.map_err(|error| Error::io(directory.display().to_string(), "measure", error))
+}
+
+impl Space {
+    fn reserve(self) -> u64 {
+        (self.total / 10).min(LARGEST)
+    }
+
+    /// Returns the bytes that can be written without using the reserve.
+    pub(crate) fn spare(self) -> u64 {
+        self.total.saturating_sub(self.used).saturating_sub(self.reserve())
+    }
+
+    /// Checks that `bytes` more can be written without using the reserve.
+    pub(crate) fn check(self, place: &str, bytes: u64) -> Result<(), Error> {
+        if self.total.saturating_sub(self.used) >= self.reserve().saturating_add(bytes) {
+            return Ok(());
+        }
+        let reserve = self.reserve() >> 20;
+        let step = format!("must leave {reserve}MiB free: delete unused images or volumes, or enlarge the disk");
+        Err(Error::io(place, step, io::ErrorKind::StorageFull))
+    }
 }
 
 /// Returns the bytes that can be written to a directory without using the reserve. Blocks.
-pub(crate) fn spare(directory: &Path) -> io::Result<u64> {
-    measure(directory).map(|(free, reserve)| free.saturating_sub(reserve))
+pub(crate) fn spare_blocking(directory: &Path) -> io::Result<u64> {
+    measure(directory).map(Space::spare)
+}
+
+/// Returns the bytes that can be written to a directory without using the reserve.
+pub async fn spare(directory: &Path) -> Result<u64, Error> {
+    space(directory).await.map(Space::spare)
 }
 
 /// Checks that `bytes` more can be written to a directory without using the reserve.
 pub(super) async fn check(directory: &Path, bytes: u64) -> Result<(), Error> {
-    let (place, directory) = (directory.display().to_string(), directory.to_owned());
-    let space = spawn_blocking("measure image store", move || measure(&directory)).await?;
-    let (free, reserve) = space.map_err(|error| Error::io(&place, "measure", error))?;
-    if free >= reserve.saturating_add(bytes) {
-        return Ok(());
-    }
-    let step = format!("images must leave {}MiB free: delete unused images, or enlarge the disk", reserve >> 20);
-    Err(Error::io(place, step, io::ErrorKind::StorageFull))
+    space(directory).await?.check(&directory.display().to_string(), bytes)
 }
 
 /// Runs `work`, which writes to the directory, and cancels it when it reaches the reserve.
-pub(super) async fn guard(directory: &Path, work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+pub async fn guard<E: From<Error>>(directory: &Path, work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     tokio::pin!(work);
     loop {
         check(directory, 0).await?;
         if let Ok(done) = tokio::time::timeout(INTERVAL, &mut work).await {
             return done;
         }
+    }
+}
+
+/// Keeps an upload out of the reserve of the directory that it is written to.
+#[derive(Debug)]
+pub struct Meter {
+    directory: PathBuf,
+    /// What is left of the space that the last check has found.
+    left: u64,
+}
+
+impl Meter {
+    /// Creates a meter that checks before the first byte.
+    pub fn new(directory: &Path) -> Self {
+        Meter { directory: directory.to_owned(), left: 0 }
+    }
+
+    /// Checks that the next `bytes` can be written.
+    pub async fn admit(&mut self, bytes: u64) -> Result<(), Error> {
+        self.left = match self.left.checked_sub(bytes) {
+            Some(left) => left,
+            None => check(&self.directory, bytes + STEP).await.map(|()| STEP)?,
+        };
+        Ok(())
     }
 }

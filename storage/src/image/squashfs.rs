@@ -1,7 +1,7 @@
 //! Squashfs roots, unpacked by `unsquashfs`.
 //!
 //! The files are counted before anything is written. Their sizes say little, because holes take no space: instead the
-//! free space is watched, and the program is ended before it has used all of it. `unsquashfs` itself refuses names with
+//! free space is watched, and the program is ended when it reaches the reserve. `unsquashfs` itself refuses names with
 //! slashes and duplicate entries, and works in a directory that nobody else knows. It creates device nodes, which are removed
 //! afterwards.
 
@@ -15,13 +15,12 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 use super::error::refused;
 use super::rules::{ROOTFS, Refusal, Rules};
 use super::{Job, reserve};
-use crate::Error;
 use crate::confined::{NodeKind, Tree, Visit};
+use crate::{Error, ErrorKind};
 
 const PROGRAM: &str = "unsquashfs";
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
 const EXTRACT_DEADLINE: Duration = Duration::from_secs(1800);
-const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the last system calls of a killed program.
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
@@ -62,15 +61,14 @@ pub(super) async fn extract(runner: &dyn CommandRunner, job: Job<'_>, mut rules:
     let attributes = spawn_blocking("probe attributes", move || Attributes::probe(&into)).await?;
     let attributes = attributes.map_err(|error| Error::io(job.place, "probe attributes", error))?;
     let command = unpack(source, &job.into.join(ROOTFS), attributes);
-    tokio::select! {
-        done = runner.run(command) => drop(done.map_err(|error| fault_of(job.place, "unpack squashfs", error))?),
-        full = nearly_full(job.into) => {
-            full?;
-            // The program was killed when its future was dropped. The caller removes what it has written.
-            tokio::time::sleep(KILL_GRACE).await;
-            return Err(Error::io(job.place, "unpack squashfs", io::Error::from(io::ErrorKind::StorageFull)));
-        }
+    let run =
+        async { runner.run(command).await.map(drop).map_err(|error| fault_of(job.place, "unpack squashfs", error)) };
+    let done = reserve::guard(job.into, run).await;
+    if done.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
+        // The program was killed when its future was dropped. The caller removes what it has written.
+        tokio::time::sleep(KILL_GRACE).await;
     }
+    done?;
     job.progress.add(std::fs::metadata(source).map_or(0, |found| found.len()));
     let into = job.into.join(ROOTFS);
     spawn_blocking("remove devices", move || remove_devices(&into)).await?
@@ -123,20 +121,6 @@ fn unpack(source: &Path, target: &Path, attributes: Attributes) -> Invocation {
 /// Counts the files. A name with line breaks counts several times.
 fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
     listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count(0))
-}
-
-/// Returns when most of the free space beyond the reserve has been used.
-async fn nearly_full(directory: &Path) -> Result<(), Error> {
-    let free = || {
-        let directory = directory.to_owned();
-        spawn_blocking("measure pool", move || reserve::spare(&directory))
-    };
-    let failed = |error| Error::io(directory.display().to_string(), "measure", error);
-    let least = free().await?.map_err(failed)? / 16;
-    while free().await?.map_err(failed)? > least {
-        tokio::time::sleep(WATCH_INTERVAL).await;
-    }
-    Ok(())
 }
 
 fn remove_devices(root: &Path) -> Result<(), Error> {

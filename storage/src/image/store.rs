@@ -29,8 +29,6 @@ use super::{ImageFiles, Limits, reserve, scan};
 use crate::Error;
 
 const IMPORT: &str = "import-";
-/// Bytes of an upload between two checks of the free space.
-const CHECK: u64 = 1 << 20;
 
 /// Result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +78,15 @@ impl ImageStore {
         let temp = self.inner.dir.join(format!("{IMPORT}{}-{number}", std::process::id()));
         let file = create(&temp).await?;
         let metadata = TemporaryFile(temp);
-        Ok(Import { store: self.clone(), hash: Sha256::new(), size: 0, checked: 0, file, metadata, rootfs: None })
+        Ok(Import {
+            store: self.clone(),
+            hash: Sha256::new(),
+            size: 0,
+            meter: reserve::Meter::new(self.directory()),
+            file,
+            metadata,
+            rootfs: None,
+        })
     }
 
     /// The archives of an image, if this member holds it.
@@ -144,8 +150,7 @@ pub struct Import {
     store: ImageStore,
     hash: Sha256,
     size: u64,
-    /// Size up to which the disk had space at the last check.
-    checked: u64,
+    meter: reserve::Meter,
     file: tokio::fs::File,
     /// Renamed into place at the end.
     metadata: TemporaryFile,
@@ -157,10 +162,7 @@ impl Import {
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
-        if self.size > self.checked {
-            reserve::check(self.store.directory(), bytes.len() as u64 + CHECK).await?;
-            self.checked = self.size + CHECK;
-        }
+        self.meter.admit(bytes.len() as u64).await?;
         self.file.write_all(bytes).await.map_err(|error| failed(&self.store.inner.dir, "write upload", error))
     }
 

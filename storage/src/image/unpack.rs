@@ -22,14 +22,16 @@ use super::pack::Fidelity;
 use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
-use super::{ImageFiles, Job, metadata, qcow2, squashfs};
+use super::{ImageFiles, Job, metadata, qcow2, reserve, squashfs};
 use crate::confined::{NodeKind, Tree};
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
 pub(crate) async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
     // The rules know the number of free bytes, not the pool.
-    unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.place))
+    unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.place))?;
+    // A program may have ended between two checks, and others may have written at the same time.
+    reserve::check(job.into, 0).await
 }
 
 async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {

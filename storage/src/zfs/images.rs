@@ -87,16 +87,18 @@ impl ZfsStore {
         self.zfs.run("create image", argv::create(&image, &[])).await?;
         self.zfs.mount(&image).await?;
         let mount = image.mount.clone();
-        let prepare = move || make_private(&mount).and_then(|()| image::spare(&mount));
-        let bytes = spawn_blocking("prepare image", prepare).await?;
-        let bytes = bytes.map_err(|error| self.io("prepare image", error))?;
-        let limits = Limits { bytes, ..Limits::default() };
+        let prepared = spawn_blocking("prepare image", move || make_private(&mount)).await?;
+        prepared.map_err(|error| self.io("prepare image", error))?;
+        // The size that a dataset reports is little more than the free space, so its reserve shrinks as the pool fills.
+        let limits = Limits { bytes: crate::Volumes::space(self).await?.spare(), ..Limits::default() };
         let job = image::Job { place: &self.zfs.place, files, into: &image.mount, limits, progress };
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
             self.move_to_zvol(&image, None, None).await?;
         }
         self.sync(&image).await?;
+        // ZFS counts data only once it is on disk.
+        crate::Volumes::space(self).await?.check(&self.zfs.place, 0)?;
         self.zfs.unmount(&image).await?;
         self.zfs.run("snapshot image", argv::snapshot(&image.snapshot())).await
     }

@@ -168,6 +168,7 @@ async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
     let guard = Zpool(format!("basalt-{}-{name}", host.member));
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     testing::full_pool(&store, &dir.join("more-images")).await;
+    images_leave_a_reserve(&store, &dir.join("large-images")).await?;
     let before = store.volumes.space().await?.total;
     let larger = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
     let grown = grow_pool(host, &name, PoolKind::Zfs, &larger).await;
@@ -182,6 +183,24 @@ async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
     remove_pool(host, &name, PoolKind::Zfs, &config).await?;
     drop(guard);
     Ok(())
+}
+
+/// The reserve is a tenth of the pool, not of what is free. These images would fit, but use half of it.
+async fn images_leave_a_reserve(store: &Store, dir: &Path) -> Result<(), Error> {
+    let (space, ballast) = (store.volumes.space().await?, id());
+    let reserve = usize::try_from(space.total / 10).unwrap();
+    let free = usize::try_from(space.total - space.used).unwrap();
+    let file = make_files(store, ballast, Epoch(1), Origin::Empty, None).await?.path.join("ballast");
+    std::fs::write(&file, noise(free - 2 * reserve, 1)).unwrap();
+    File::open(file).unwrap().sync_all().unwrap();
+    // ZFS counts all earlier writes once it has taken a snapshot.
+    store.snapshots.take(ballast, SnapshotId(id().0)).await?;
+    for (fp, files) in crate::images::images_with(dir, &noise(reserve * 3 / 2, 2)).await {
+        let refused = store.images.ensure(&fp, &files, &Progress::new()).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::NoSpace, "{refused}");
+        assert!(!store.images.has(&fp).await?);
+    }
+    store.volumes.destroy(ballast).await
 }
 
 /// The state directory is moved while its pool is exported, and while it is imported; a copy of the directory gets no access.

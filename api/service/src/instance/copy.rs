@@ -55,9 +55,7 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post) -> Result<Sp
     config.extend(body.config.clone());
     let mut config = spec::config(&call.view, spec::Given::over(&from.config, config))?;
     config.retain(|key, _| stays(key, &body.config, &from.config));
-    if let Some(memory) = from.saved_memory() {
-        config.insert(instance::VOLATILE_LAST_STATE_MEMORY.to_string(), memory.to_string());
-    }
+    config.extend(from.saved_memory_keys());
     volatile::identify(&mut config);
     let mut devices = from.devices.clone();
     devices.extend(body.devices.clone());

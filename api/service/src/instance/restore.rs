@@ -41,11 +41,13 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         return Err(Error::invalid("stateful", why));
     }
     let (mut spec, left_out) = spec(&call.view, instance, &wanted);
-    if memory.is_some() || instance.spec.saved_memory().is_some() {
-        // An empty value replaces what was saved with the disk until now.
-        spec.config
-            .insert(keys::VOLATILE_LAST_STATE_MEMORY.to_string(), memory.map_or_else(String::new, |m| m.to_string()));
+    // An empty value replaces what was saved with the disk until now.
+    for key in [keys::VOLATILE_LAST_STATE_MEMORY.name(), keys::VOLATILE_LAST_STATE_MEMORY_SIZE.name()] {
+        if instance.spec.config.contains_key(key) {
+            spec.config.insert(key.to_owned(), String::new());
+        }
     }
+    spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
     let warnings = detached(&call.view, instance, &spec);
     let command = InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec: Box::new(spec), stop: KILL };
     call.propose(Command::Instance(command)).await?;

@@ -60,7 +60,8 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     let ignored = keys::ignored(&new, spec.kind).join(", ");
     let ignored = (!ignored.is_empty()).then(|| format!("without effect on {}: {ignored}", spec.kind.plural()));
     let mut all: Vec<String> = ignored.into_iter().collect();
-    all.extend(root_disk::warning(state, Some(spec.kind), &spec.devices, devices));
+    let own = root_disk::warning(state, Some(spec.kind), &spec.devices, devices);
+    all.extend(own.or_else(|| present.is_none().then(|| root_disk::under_quota(state, project, spec)).flatten()));
     if present.is_none() && spec.kind == Kind::VirtualMachine {
         let pool = state.root_pool(project, spec).and_then(|name| state.pools.get(&name));
         all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));

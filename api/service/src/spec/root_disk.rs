@@ -1,9 +1,9 @@
 //! What users should know of root disks: limits that do not hold everywhere, and pools that should be replaced.
 
 use basalt_model::device::{self, DiskLimits};
-use basalt_model::instance::Kind;
+use basalt_model::instance::{Kind, Spec};
 use basalt_model::pool::{PoolKind, ZFS_FUSE};
-use basalt_model::{ClusterState, PoolName};
+use basalt_model::{ClusterState, PoolName, ProjectName, quota};
 use basalt_types::Devices;
 
 /// Returns a warning if `given` limits a root disk that its pool cannot limit, unless the device is already `present`.
@@ -28,6 +28,14 @@ pub fn warning(state: &ClusterState, kind: Option<Kind>, given: &Devices, presen
         Some(Kind::VirtualMachine) => None,
         Some(Kind::Container) | None => super::changed(given, present).find_map(unlimited),
     }
+}
+
+/// Returns the [`warning`] for a new instance whose root disk counts towards a quota, even if that comes from a profile.
+pub(super) fn under_quota(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
+    if !quota::limits_disks(state.projects.get(project)?, &state.root_pool(project, spec)?) {
+        return None;
+    }
+    warning(state, Some(spec.kind), &state.root_device(project, spec).into_iter().collect(), &Devices::new())
 }
 
 /// Returns what users should know of disks in a pool whose members have no ZFS but zfs-fuse.

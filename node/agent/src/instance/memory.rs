@@ -17,8 +17,9 @@ use basalt_driver::{Drivers, Error, GuestStatus, InstanceDriver, State};
 use basalt_model::instance::{Instance, Intent, Kind, Memory, StopMode};
 use basalt_model::keys::disk::SIZE_STATE;
 use basalt_model::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION};
-use basalt_model::{ClusterState, SnapshotId, StateView};
+use basalt_model::{ClusterState, SnapshotId, StateView, quota};
 use basalt_step::StepError;
+use basalt_storage::image::reserve;
 use uuid::Uuid;
 
 use super::plan::Desired;
@@ -37,11 +38,20 @@ pub(super) fn of_snapshot(view: &ClusterState, instance: &Instance, snapshot: Sn
     (name == snapshot.0).then_some(name)
 }
 
-/// Saves a VM's memory and stops the VM. On failure, it keeps running.
+/// Returns how much memory can be saved without using the reserve of the state directory's disk, if the VM is on that.
+pub(super) async fn spare(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<Option<u64>, StepError> {
+    let Some(pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(None) };
+    let store = ctx.pools.get(&pool)?;
+    let Some(directory) = store.volumes.on_state_disk() else { return Ok(None) };
+    Ok(Some(reserve::spare(directory).await?))
+}
+
+/// Saves a VM's memory, in at most `spare` bytes, and stops the VM. On failure, it keeps running.
 pub(super) async fn suspend(
     driver: &dyn InstanceDriver,
     view: &ClusterState,
     instance: &Instance,
+    spare: Option<u64>,
 ) -> Result<(), StepError> {
     let id = instance.id;
     match driver.inspect(id).await?.map(|guest| guest.state) {
@@ -51,21 +61,25 @@ pub(super) async fn suspend(
         Some(State::Running) => {}
     }
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
-    save(driver, view, instance, name.ok_or("it was started by an earlier release: restart it first")?).await?;
+    let name = name.ok_or("it was started by an earlier release: restart it first")?;
+    let limit = quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
+    save(driver, (view, instance), name, limit, spare).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
 
 async fn save(
     driver: &dyn InstanceDriver,
-    view: &ClusterState,
-    instance: &Instance,
+    (view, instance): (&ClusterState, &Instance),
     name: Uuid,
+    limit: Option<u64>,
+    spare: Option<u64>,
 ) -> Result<(), StepError> {
     let engine = driver.stateful().ok_or("the memory of containers cannot be saved")?;
-    let root = view.root_device(&instance.project, &instance.spec);
-    let limit = root.and_then(|(_, properties)| SIZE_STATE.of(&properties));
-    let Err(error) = engine.save(instance.id, name, limit).await else { return Ok(()) };
-    match view.root_pool(&instance.project, &instance.spec).filter(|_| is_full(&error)) {
+    let spare = spare.filter(|spare| limit.is_none_or(|limit| *spare < limit));
+    let Err(error) = engine.save(instance.id, name, spare.or(limit)).await else { return Ok(()) };
+    // Engines know one limit, and name it after this key.
+    let is_at_reserve = spare.is_some() && matches!(&error, Error::Unsupported(why) if why.contains(SIZE_STATE.name()));
+    match view.root_pool(&instance.project, &instance.spec).filter(|_| is_at_reserve || is_full(&error)) {
         Some(pool) => Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full"))),
         None => Err(error.into()),
     }
@@ -86,9 +100,12 @@ pub(super) async fn while_saved<T>(
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
     let driver = agent.ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
+    let snapshot = view.snapshots.get(&(instance.id, SnapshotId(name)));
+    let limit = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
+    let spare = spare(&agent.ctx, view, instance).await?;
     // Nobody else resumes it.
     let lock = agent.migration.paused.lock(instance.id).await;
-    let done = match save(&**driver, view, instance, name).await {
+    let done = match save(&**driver, (view, instance), name, limit, spare).await {
         Ok(()) => work.await,
         Err(why) => Err(why),
     };

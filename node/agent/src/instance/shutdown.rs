@@ -132,7 +132,7 @@ fn is_saved(config: &Config) -> bool {
 /// Stops a guest whose memory should be saved. Returns whether that succeeded.
 async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Option<&Instance>) -> bool {
     let Some(instance) = saved else { return false };
-    match tokio::time::timeout(SAVE, memory::suspend(driver, state, instance)).await {
+    match tokio::time::timeout(SAVE, memory::suspend(driver, state, instance, None)).await {
         Ok(Ok(())) => {
             tracing::info!(instance = %instance.name, "saved at host shutdown");
             return true;

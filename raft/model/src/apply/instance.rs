@@ -9,7 +9,7 @@ use super::spec::replace_spec;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::InstanceCommand;
-use crate::instance::{Devices, Instance, Intent, Live, Phase, Placement, Spec, StopMode};
+use crate::instance::{Devices, Instance, Intent, Live, Memory, Phase, Placement, Spec};
 use crate::level::LEVEL_9;
 use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, keys};
 
@@ -79,11 +79,7 @@ impl Change for InstanceCommand {
             }
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
             InstanceCommand::SetRunAndMemory { id, intent, memory, at } => {
-                set_run(state, *id, *intent, false, StopMode::default(), *at)?;
-                if let Ok(mut instance) = find(state, *id) {
-                    instance.run.memory = *memory;
-                }
-                Ok(())
+                super::run::set_run_and_memory(state, *id, *intent, *memory, *at)
             }
         }
     }
@@ -136,7 +132,9 @@ impl Change for InstanceCommand {
                 Some(instance) => Scope::One(instance.project.clone()),
                 None => Scope::Nothing,
             },
-            InstanceCommand::Refresh { id, .. } | InstanceCommand::Receive { id, .. } => Scope::stored(state, *id),
+            InstanceCommand::Refresh { id, .. }
+            | InstanceCommand::Receive { id, .. }
+            | InstanceCommand::SetRunAndMemory { id, memory: Memory::Save, .. } => Scope::stored(state, *id),
             InstanceCommand::Place { .. }
             | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::Rename { .. }

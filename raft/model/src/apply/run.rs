@@ -4,7 +4,7 @@ use super::Outcome;
 use super::lookup::{find, owned};
 use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
-use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys};
+use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
 
 pub(super) fn set_run(
     state: &mut ClusterState,
@@ -66,6 +66,28 @@ pub(super) fn set_run(
     drop(instance);
     if intent == Intent::Deleted {
         super::leftover::leave(state, id);
+    }
+    Ok(())
+}
+
+pub(super) fn set_run_and_memory(
+    state: &mut ClusterState,
+    id: InstanceId,
+    intent: Intent,
+    memory: Memory,
+    at: Timestamp,
+) -> Outcome {
+    let config = state.instances.get(&id).filter(|_| memory == Memory::Save).map(|found| {
+        let mut config = found.spec.config.clone();
+        quota::record_memory_size(state, found, &mut config);
+        config
+    });
+    set_run(state, id, intent, false, StopMode::default(), at)?;
+    if let Ok(mut instance) = find(state, id) {
+        instance.run.memory = memory;
+        if let Some(config) = config {
+            instance.spec.config = config;
+        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use basalt_model::{BackupName, SnapshotId, SnapshotName, Timestamp, instance, sn
 
 use super::*;
 
-const ROOT: [(&str, &str); 4] = [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "10MiB")];
+pub(super) const ROOT: [(&str, &str); 4] = [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "10MiB")];
 const OWN_IMAGES: (&str, &str) = ("features.images", "true");
 
 fn image(digit: &str, mebibytes: u64) -> Image {
@@ -20,7 +20,7 @@ fn add(image: Image) -> Command {
     Command::Image(ImageCommand::Add(Box::new(image)))
 }
 
-fn volume(name: &str) -> CustomVolume {
+pub(super) fn volume(name: &str) -> CustomVolume {
     CustomVolume { project: p(), config: map(&[("size", "5MiB")]), ..testing::volume("default", name) }
 }
 
@@ -35,7 +35,7 @@ pub(super) fn made(state: &mut ClusterState, name: &str) -> CustomVolume {
     volume
 }
 
-fn with_snapshots(volume: &CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> Command {
+pub(super) fn with_snapshots(volume: &CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> Command {
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots })
 }
 

@@ -255,6 +255,8 @@ table! {
         "Number of IDs in that range.", live, only(Container);
     VOLATILE_LAST_STATE_MEMORY: OptionalKey<Uuid> = "volatile.last_state.memory", text(), "",
         "Identifies the saved memory that the VM resumes from at its next start.", live, only(VirtualMachine);
+    VOLATILE_LAST_STATE_MEMORY_SIZE: OptionalKey<u64> = "volatile.last_state.memory_size", text(), "",
+        "Bytes that the saved memory counts for in the disk quota of the project.", live, only(VirtualMachine);
     VOLATILE_LAST_STATE_POWER: OptionalKey<String> = "volatile.last_state.power", TEXT, "",
         "Whether it runs (RUNNING, STOPPED); read-only.", live;
     VOLATILE_LAST_STATE_READY: Key<bool> = "volatile.last_state.ready", BOOL, "false",

@@ -33,8 +33,8 @@ table! {
     LIMITS_CPU: OptionalKey<u64> = "limits.cpu", COUNT, "unlimited",
         "Sum of limits.cpu of its instances, which must all set it, as a count.", live;
     LIMITS_DISK: OptionalKey<u64> = "limits.disk", SIZE, "unlimited",
-        "Sum of the sizes of its root disks and storage volumes, which must all be set, of their standby copies, \
-         and of its images.", live;
+        "Sum of the sizes of its root disks and storage volumes, which must all be set, of saved memory, of their \
+         standby copies, and of its images.", live;
     LIMITS_DISK_POOL: Family = "limits.disk.pool.*", SIZE, "unlimited",
         "The same for one storage pool, without images; 0 hides the pool.", live;
     LIMITS_IMAGES: OptionalKey<u64> = "limits.images", SIZE, "unlimited",

@@ -42,7 +42,7 @@ pub(super) async fn perform(
         HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
             // Whoever resumed the VM after a snapshot would discard the saved memory.
             let _lock = agent.migration.paused.lock(instance.id).await;
-            memory::suspend(&**driver(ctx, instance)?, view, instance).await
+            memory::suspend(&**driver(ctx, instance)?, view, instance, memory::spare(ctx, view, instance).await?).await
         }
         HostStep::Stop(mode) => {
             can_go_on(agent, view, instance, wanted).await?;

@@ -12,8 +12,7 @@ use basalt_driver::{Container, GuestStatus, IdMap, LowLevel, RootFs, Syscalls};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::pool::{Pool, PoolKind};
-use basalt_model::quota::{self, Resource};
-use basalt_model::{StateView, restriction};
+use basalt_model::{StateView, quota, restriction};
 use basalt_pools::layout;
 use basalt_step::StepError;
 use basalt_storage::{Root, shift};
@@ -120,11 +119,7 @@ fn environment(config: &Config) -> BTreeMap<String, String> {
 /// and an administrator has to allow them.
 fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) -> bool {
     let Some(project) = view.projects.get(&instance.project) else { return false };
-    let has_quota = |pool: &Pool| {
-        let is_set = |resource: &Resource| project.config.contains_key(&resource.key());
-        [Resource::Disk, Resource::DiskIn(pool.name.clone())].iter().any(is_set)
-            && !quota::hides_pool(project, &pool.name)
-    };
+    let has_quota = |pool: &Pool| quota::limits_disks(project, &pool.name) && !quota::hides_pool(project, &pool.name);
     restriction::restricted(project)
         && !keys::SECURITY_NESTING.of(config)
         && view.pools.values().any(|pool| pool.kind == PoolKind::Btrfs && has_quota(pool))

@@ -1,0 +1,73 @@
+//! Saved memory of virtual machines, as disk space.
+//!
+//! Its size is recorded when the save is requested, and the agent writes no more than that. A later change of the
+//! configuration therefore does not lower what it counts for.
+
+use crate::ClusterState;
+use crate::instance::{Config, Instance, Kind, Memory, Spec, VM_MEMORY};
+use crate::keys::disk::SIZE_STATE;
+use crate::keys::instance::{LIMITS_MEMORY, VOLATILE_LAST_STATE_MEMORY_SIZE as SIZE};
+use crate::level::LEVEL_10;
+use crate::limit;
+
+/// Room for the state of devices, which is saved with the memory.
+const DEVICES: u64 = 32 << 20;
+
+/// Returns `size.state`, or else what the memory takes if it cannot be compressed.
+fn declared(state: &ClusterState, instance: &Instance, spec: &Spec) -> u64 {
+    let memory = match LIMITS_MEMORY.read(state.config_value(&instance.project, spec, LIMITS_MEMORY.name())) {
+        Some(limit::Memory::Bytes(bytes)) => bytes,
+        Some(limit::Memory::Percent(_)) | None => VM_MEMORY,
+    };
+    size_state(state, instance, spec).unwrap_or(memory.saturating_add(DEVICES))
+}
+
+fn size_state(state: &ClusterState, instance: &Instance, spec: &Spec) -> Option<u64> {
+    SIZE_STATE.of(&state.root_device(&instance.project, spec)?.1)
+}
+
+fn has_quota(state: &ClusterState, instance: &Instance) -> bool {
+    let pool = state.root_pool(&instance.project, &instance.spec);
+    let place = state.projects.get(&instance.project).zip(pool);
+    state.feature_level >= LEVEL_10 && place.is_some_and(|(project, pool)| super::limits_disks(project, &pool))
+}
+
+/// Records the size of the memory that is about to be saved, in the `config` of the instance or of its new snapshot.
+pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mut Config) {
+    if has_quota(state, instance) {
+        // A repeated request does not lower the size of what is saved already, or is being saved.
+        let is_saved = instance.run.memory == Memory::Save || instance.spec.saved_memory().is_some();
+        let least = SIZE.of(config).filter(|_| is_saved).unwrap_or(0);
+        config.insert(SIZE.to_string(), declared(state, instance, &instance.spec).max(least).to_string());
+    } else if state.feature_level >= LEVEL_10 {
+        config.remove(SIZE.name());
+    }
+}
+
+/// Returns the most bytes of memory that may be saved. `requested` is the spec of the instance or its new snapshot, unless the
+/// host saves it by itself.
+pub fn save_limit(state: &ClusterState, instance: &Instance, requested: Option<&Spec>) -> Option<u64> {
+    requested.and_then(|spec| SIZE.of(&spec.config)).or_else(|| size_state(state, instance, &instance.spec))
+}
+
+/// Returns the bytes of saved memory that an instance and its snapshots hold, or are about to.
+pub(super) fn saved(state: &ClusterState, instance: &Instance) -> u64 {
+    if state.feature_level < LEVEL_10 || instance.spec.kind != Kind::VirtualMachine {
+        return 0;
+    }
+    let size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared(state, instance, spec));
+    let snapshots = || {
+        let held = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
+        held.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, size(&snapshot.spec))))
+    };
+    let own = match instance.spec.saved_memory() {
+        _ if instance.run.memory == Memory::Save => size(&instance.spec),
+        // What it shares with a snapshot counts once, so that a restore is never refused for it.
+        Some(name) => {
+            let shared = snapshots().filter(|(other, _)| *other == name).map(|(_, size)| size).max();
+            size(&instance.spec).saturating_sub(shared.unwrap_or(0))
+        }
+        None => 0,
+    };
+    snapshots().map(|(_, size)| size).fold(own, u64::saturating_add)
+}
