@@ -15,7 +15,7 @@
 //! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are only
 //! made of a tree without an unfinished move ([`recover`]).
 
-mod acl;
+pub(crate) mod acl;
 mod capability;
 mod foreign;
 mod journal;

@@ -6,6 +6,8 @@ use std::io::{self, Write};
 
 use tar::Header;
 
+use crate::shift::acl;
+
 const BLOCK: usize = 512;
 const NAME: usize = 100;
 /// Largest values that fit into the octal fields of a header.
@@ -155,6 +157,7 @@ impl<W: Write> Archive<W> {
         }
         for (name, value) in &entry.xattrs {
             records.push(([b"SCHILY.xattr.", escaped(name).as_slice()].concat(), value.clone()));
+            records.extend(acl::pax_record(name, value));
         }
         if !records.is_empty() {
             let body: Vec<u8> = records.iter().flat_map(|(key, value)| record(key, value)).collect();
@@ -226,6 +229,25 @@ mod tests {
             let bytes = archive.finish().unwrap();
             let member = crate::image::tarball::TarReader::new(bytes.as_slice()).next_member().unwrap().unwrap();
             assert_eq!(member.modified, modified);
+        }
+    }
+
+    #[tokio::test]
+    async fn gnu_tar_restores_acls() {
+        let entry = |tag: u8, may: u8, id: u32| [[tag, 0, may, 0], id.to_le_bytes()].concat();
+        let none = u32::MAX;
+        let entries = [(1, 7, none), (2, 6, 1234), (4, 5, none), (8, 1, 4321), (16, 7, none), (32, 0, none)];
+        let acl = [vec![2, 0, 0, 0], entries.map(|(tag, may, id)| entry(tag, may, id)).concat()].concat();
+        let names = ["system.posix_acl_access", "system.posix_acl_default"];
+        let xattrs = names.map(|name| (name.into(), acl.clone())).into();
+        let mut archive = Archive::new(Vec::new());
+        archive.bare(&Entry { mode: 0o770, xattrs, ..Entry::new("shared/".into(), Kind::Dir) }).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("archive"), archive.finish().unwrap()).unwrap();
+        let tar = Invocation::new("tar").args(["--acls", "-xf", "archive"]).directory(directory.path());
+        HostRunner.run(tar).await.unwrap();
+        for name in names {
+            assert_eq!(xattr::get(directory.path().join("shared"), name).unwrap().as_ref(), Some(&acl), "{name}");
         }
     }
 

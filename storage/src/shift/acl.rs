@@ -4,8 +4,12 @@
 pub(super) const NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 const VERSION: [u8; 4] = [2, 0, 0, 0];
+const OWNER: u16 = 0x01;
 const USER: u16 = 0x02;
+const OWNING_GROUP: u16 = 0x04;
 const GROUP: u16 = 0x08;
+const MASK: u16 = 0x10;
+const OTHER: u16 = 0x20;
 
 /// The ACL with translated ids; `None` if nothing changes, or if the format is unknown.
 pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
@@ -22,6 +26,27 @@ pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
         out.extend_from_slice(&new.to_le_bytes());
     }
     (out != value).then_some(out)
+}
+
+/// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
+pub(crate) fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let which = name.strip_prefix(b"system.posix_acl_")?;
+    let line = |entry: &[u8]| {
+        let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
+        let whose = match u16::from_le_bytes([entry[0], entry[1]]) {
+            OWNER => "user:".to_owned(),
+            USER => format!("user:{id}"),
+            OWNING_GROUP => "group:".to_owned(),
+            GROUP => format!("group:{id}"),
+            MASK => "mask:".to_owned(),
+            OTHER => "other:".to_owned(),
+            _ => return None,
+        };
+        let may = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
+        Some(format!("{whose}:{}{}{}\n", may(4, 'r'), may(2, 'w'), may(1, 'x')))
+    };
+    let text: Option<String> = value.strip_prefix(&VERSION)?.chunks_exact(8).map(line).collect();
+    Some(([b"SCHILY.acl.", which].concat(), text?.into_bytes()))
 }
 
 #[cfg(test)]
