@@ -77,6 +77,7 @@ pub(crate) const EXTENSIONS: &[&str] = &[
     "api_filtering",
     "backup_compression",
     "backup_compression_algorithm",
+    "backup_import_volumes",
     "backup_override_name",
     "certificate_project",
     "certificate_token",

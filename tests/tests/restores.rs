@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+mod imports;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -477,6 +479,8 @@ fn a_writing_container_is_saved_with_its_volume() {
     run(new, &format!("backup target create nas dir path={dir}/safe"));
     run(new, "backup restore nas db");
     assert_eq!(consistent(new, "db", "data"), saved);
+    run(new, &format!("import {dir}/nightly.tar imported"));
+    consistent(new, "imported", "imported-data");
 
     let all = node.api().get("/1.0/backup-targets/nas/backups?recursion=1").unwrap();
     for backup in all.as_array().unwrap().iter().rev() {
@@ -552,5 +556,10 @@ fn a_running_vm_is_saved_with_its_block_volume() {
     assert_eq!(with_disks(&format!("cmp -n {} $0 {large}; echo same", 20 * MIB)), "same\nsame\n");
     assert!(run(node, "config show old").contains("source: old-disk"));
     run(node, "start old");
-    assert_eq!(run(node, "list -c s --format csv"), "RUNNING\nRUNNING\n");
+    run(node, &format!("export vm {} --with-volumes --compression zstd", bed.dir().display()));
+    run(node, &format!("import {}/vm.tar.zst new", bed.dir().display()));
+    assert_eq!(with_disks(&format!("cmp -n {} $0 {large}; echo same", 20 * MIB)), "same\n".repeat(3));
+    assert!(run(node, "config show new").contains("source: new-disk"));
+    run(node, "start new");
+    assert_eq!(run(node, "list -c s --format csv"), "RUNNING\n".repeat(3));
 }

@@ -12,11 +12,21 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::files::Source;
+use crate::files::{OCTETS, Source};
 use crate::images::{chunks, safe_name, save};
 use crate::path::Path;
-use crate::transport::StreamedResponse;
-use crate::upload::{Progress, TRANSFER, name_header};
+use crate::transport::{Payload, StreamedResponse};
+use crate::upload::{Builder, Progress, TRANSFER, name_header};
+
+/// One of the files of an export with volumes.
+#[derive(Debug, Clone)]
+pub struct ExportedFile {
+    pub path: PathBuf,
+    /// Length of its beginning, from which the index can be read.
+    pub head: u64,
+    /// Length of all that follows.
+    pub rest: u64,
+}
 
 impl Client {
     /// Makes a backup that can be downloaded. See [`Self::backup_name`].
@@ -93,8 +103,44 @@ impl Client {
         &self,
         to: Path,
         file: Source,
-        (name, pool): (Option<&str>, Option<&str>),
+        names: (Option<&str>, Option<&str>),
         progress: Progress,
+    ) -> Result<Operation> {
+        self.import(to, file.payload(progress).await?, names).await
+    }
+
+    /// Makes an instance with its own volumes. `volumes` are in the order of the instance's index.
+    ///
+    /// # Errors
+    /// Also if the server does not support this.
+    pub async fn upload_with_volumes(
+        &self,
+        (instance, volumes): (&ExportedFile, &[ExportedFile]),
+        names: (Option<&str>, Option<&str>),
+        progress: Progress,
+    ) -> Result<Operation> {
+        // An earlier release would take the body for one file.
+        if !self.server().await?.value.api_extensions.iter().any(|name| name == "backup_import_volumes") {
+            let why = "the server cannot import volumes with an instance: upgrade it, or use --without-volumes";
+            return Err(Error::Invalid(why.into()));
+        }
+        let (mut body, mut lengths) = (Builder::new(), Vec::new());
+        for ExportedFile { path, head, rest } in [instance].into_iter().chain(volumes) {
+            body = body.part(path, Some(0..*head))?;
+            lengths.push(format!("{head}:{rest}"));
+        }
+        for ExportedFile { path, head, rest } in volumes.iter().chain([instance]) {
+            body = body.part(path, Some(*head..head + rest))?;
+        }
+        let to = Path::of("instances").with("files", &lengths.join(","));
+        self.import(to, Payload::Stream(body.finish(progress), OCTETS), names).await
+    }
+
+    async fn import(
+        &self,
+        to: Path,
+        payload: Payload,
+        (name, pool): (Option<&str>, Option<&str>),
     ) -> Result<Operation> {
         let mut call = self.call(Method::POST, to).deadline(TRANSFER);
         for (header, value) in [("x-incus-name", name), ("x-incus-pool", pool)] {
@@ -102,7 +148,7 @@ impl Client {
                 call = call.header(HeaderName::from_static(header), name_header(value)?);
             }
         }
-        call.payload = file.payload(progress).await?;
+        call.payload = payload;
         self.started(call).await
     }
 }

@@ -20,7 +20,7 @@ use crate::upload::{self, Builder, Progress, TRANSFER};
 
 /// Largest list of names and longest symlink target, in bytes.
 const SMALL: usize = 128 << 20;
-const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
+pub(crate) const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// Whose files they are.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -51,6 +51,7 @@ mod trust;
 mod upload;
 mod volumes;
 
+pub use backups::ExportedFile;
 pub use basalt_types as types;
 pub use client::{Client, Submitted, Tagged};
 pub use endpoint::server_certificate;

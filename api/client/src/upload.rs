@@ -1,7 +1,8 @@
 //! Request bodies made of files: streamed, with a known length and reports of progress.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -48,16 +49,24 @@ impl Builder {
     }
 
     pub(crate) fn file(self, path: &Path) -> Result<Self> {
+        self.part(path, None)
+    }
+
+    /// Adds a range of a file, or all of it.
+    pub(crate) fn part(self, path: &Path, range: Option<Range<u64>>) -> Result<Self> {
         let failed = |source| Error::Io { doing: format!("read {}", path.display()), source };
-        let file = File::open(path).map_err(failed)?;
+        let mut file = File::open(path).map_err(failed)?;
         let facts = file.metadata().map_err(failed)?;
         if !facts.is_file() {
             return Err(Error::Invalid(format!("{} is not a regular file", path.display())));
         }
+        let Range { start, end } = range.unwrap_or(0..facts.len());
+        let length = end.saturating_sub(start);
+        file.seek(SeekFrom::Start(start)).map_err(failed)?;
         // Keeps to the announced length if the file grows during the upload. If it shrinks, `Counted` fails the
         // request.
-        let more = read_ahead(file.take(facts.len()));
-        Ok(Self { chunks: Box::pin(self.chunks.chain(more)), length: self.length + facts.len() })
+        let more = read_ahead(file.take(length));
+        Ok(Self { chunks: Box::pin(self.chunks.chain(more)), length: self.length + length })
     }
 
     pub(crate) fn finish(self, progress: Progress) -> Body {

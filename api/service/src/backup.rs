@@ -22,6 +22,8 @@ use basalt_port::backups::{Export, Pieces};
 use basalt_port::clock;
 use basalt_types::backup as wire;
 use basalt_types::backup_file::{AttachedVolume, Index};
+use basalt_types::operation::Operation;
+use futures_util::StreamExt;
 use serde_json::Map;
 
 use crate::call::Call;
@@ -189,8 +191,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         wait::backup::made(&call.tasks, owner.id(), id).await?;
         owner.happened(&call, "created", &name);
         if options.with_volumes {
-            let volumes = attached(&call.latest(), owner.id(), id);
-            let volumes = volumes.ok_or_else(|| Error::Refused("one of its volumes was deleted meanwhile".into()))?;
+            let volumes = attached(&call.latest(), owner.id(), id).ok_or_else(lost_volume)?;
             handle.metadata("volumes", serde_json::json!(volumes));
         }
         Ok(Map::new())
@@ -209,6 +210,10 @@ fn attached(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<Atta
         Some(AttachedVolume { id: backup.name.to_string(), pool, name, devices: part.devices.clone() })
     });
     described.collect()
+}
+
+fn lost_volume() -> Error {
+    Error::Refused("one of its volumes was deleted meanwhile".into())
 }
 
 /// Whether the pool has streams that LXD and Incus can read. Volumes of users are directories in theirs.
@@ -272,11 +277,41 @@ pub async fn export(mut call: Call, owner: Owner, name: &str) -> Result<(String,
     }
     let backup = find(&call.view, &owner, name)?;
     let pool = owner.pool(&call.view)?;
-    let (index, snapshots) = index::of(&call.view, &owner, &backup, &pool);
+    let (mut index, snapshots) = index::of(&call.view, &owner, &backup, &pool);
+    index.volumes = attached(&call.view, backup.volume, backup.id).ok_or_else(lost_volume)?;
+    if call.view.group_root((backup.volume, backup.id)).is_some() {
+        index.backup_id = backup.name.to_string();
+    }
     let (name, proposed) = (backup.name.clone(), file_name(&index.name, backup.options.compression));
     let file = call.ports.backups.export(Export { backup, pool: pool.name, index, snapshots }).await?;
     owner.happened(&call, "retrieved", &name);
-    Ok((proposed, file))
+    Ok((proposed, with_reported_failure(call, owner, name, file)))
+}
+
+/// Records a failure midway as a failed operation, before the client sees it. The response can only break off then.
+fn with_reported_failure(call: Call, owner: Owner, name: BackupName, file: Pieces) -> Pieces {
+    let reported = file.then(move |piece| {
+        let failed = piece.as_ref().err().map(|error| {
+            let why = Error::Refused(error.to_string());
+            let new = owner.operation(&call, wire::EXPORTING, &name);
+            (call.clone(), call.start_operation(new, |_| async { Err(why) }))
+        });
+        async move {
+            if let Some((call, begun)) = failed {
+                ended(&call, begun).await;
+            }
+            piece
+        }
+    });
+    reported.boxed()
+}
+
+/// Waits for the end of an operation of this member.
+pub(crate) async fn ended(call: &Call, begun: Operation) -> Operation {
+    match begun.id.parse().ok().and_then(|id| call.tasks.operations.get(id)) {
+        Some(handle) => handle.over().await,
+        None => begun,
+    }
 }
 
 /// Proposes a name for the file of an instance or a volume. Volumes may be called anything.

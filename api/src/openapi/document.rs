@@ -225,6 +225,13 @@ fn in_query(parameter: Parameter) -> Value {
             ("all-projects", json!({"type": "boolean"}), "Include all projects visible to the caller.")
         }
         Parameter::Console => ("type", json!({"enum": ["console", "vga"]}), "Defaults to the text console."),
+        Parameter::Files => (
+            "files",
+            text(),
+            "Imports an instance with its exported volumes: `HEAD:REST,…`, in bytes, for the file of the instance and then for \
+             each of `volumes` in its index. A head includes the file's index. The body has all heads, then the rests of the \
+             volumes, then that of the instance.",
+        ),
         Parameter::Filter => ("filter", text(), "`field op value [and|or …]`, where op is eq or ne."),
         Parameter::Force => ("force", json!({"enum": ["0", "1"]}), "Force the operation despite adverse effects."),
         Parameter::Format => (

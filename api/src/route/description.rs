@@ -49,6 +49,7 @@ pub(crate) enum Parameter {
     AllProjects,
     Console,
     Device,
+    Files,
     Filter,
     Force,
     Format,

@@ -1,6 +1,7 @@
 //! Backups of instances and storage volumes, and the files that are made of them.
 
 pub(super) mod receive;
+pub(super) mod several;
 
 use axum::body::Body;
 use basalt_service::backup::{self as service, Owner};

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Description of the failed operation that says why the download of a backup broke off.
+pub const EXPORTING: &str = "Exporting backup";
+
 /// A backup of an instance or a storage volume.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -30,9 +30,12 @@ pub struct Index {
     #[serde(rename = "type")]
     pub kind: String,
     pub config: Config,
-    /// Only in a backup target: the storage volumes that were saved with the instance.
+    /// The storage volumes that were saved with the instance. Each has its own backup or file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<AttachedVolume>,
+    /// Only in the file of a storage volume that was exported with an instance: its `id` among the instance's `volumes`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_id: String,
     /// Only in a backup target: when the project was created. It distinguishes projects that have had the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project_created_at: Option<String>,

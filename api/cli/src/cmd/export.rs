@@ -2,9 +2,9 @@
 
 use std::path::{Path as FilePath, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use basalt_client::{Client, Path};
-use basalt_types::backup::Post;
+use basalt_types::backup::{EXPORTING, Post};
 use basalt_types::backup_file::AttachedVolume;
 use basalt_types::operation::Operation;
 use clap::Args;
@@ -88,7 +88,12 @@ pub(crate) async fn save(
         }
         download(client, (of.clone(), backup), file, "").await
     };
-    let saved = Box::pin(saved).await;
+    let saved = match Box::pin(saved).await {
+        Err(error) => {
+            Err(server_reason(client, &made).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
+        }
+        saved => saved,
+    };
     for (volume, file) in volumes {
         if saved.is_ok() {
             context.say(format!("Exported {volume} to {}", file.display()))?;
@@ -109,6 +114,21 @@ pub(crate) async fn save(
     }
 }
 
+/// Returns why the server has broken off the download of the backup that was `made`, or of one of its volumes.
+async fn server_reason(client: &Client, made: &Operation) -> Option<String> {
+    let volumes = made.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
+    let is_of_volume = |operation: &Operation| {
+        let name = Client::backup_name(operation).unwrap_or_default();
+        volumes.is_some_and(|all| all.iter().any(|volume| volume["id"] == name))
+    };
+    // An earlier backup may have had the same name.
+    let time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
+    let is_own = |operation: &Operation| operation.resources == made.resources && time(operation) >= time(made);
+    let mut all = client.operations(false).await.ok()?.into_iter();
+    let failed = all.find(|found| found.description == EXPORTING && (is_own(found) || is_of_volume(found)));
+    failed.map(|found| found.err)
+}
+
 /// Saves the volumes of an instance's backup in the directory of its `file`. Adds each to `saved` with its file.
 async fn download_volumes(
     client: &Client,
@@ -120,18 +140,25 @@ async fn download_volumes(
     let listed = listed.context("the server does not support --with-volumes: export each volume separately")?;
     let volumes: Vec<AttachedVolume> = serde_json::from_value(listed.clone())?;
     let directory = file.and_then(|file| file.ancestors().take(2).find(|path| path.is_dir()));
-    let given = file.filter(|file| !file.is_dir()).and_then(|file| file.file_name()?.to_str());
-    let stem = given.and_then(|name| name.split(".tar").next()).unwrap_or(instance);
+    let own_file = file.filter(|file| !file.is_dir()).unwrap_or(FilePath::new(instance));
     // Other members may have volumes of the same names.
     let location = client.instance_full(instance).await?.instance.location;
     let client = client.at(Some(location.as_str()).filter(|member| *member != "none"));
-    for AttachedVolume { id, pool, name, devices } in volumes {
+    for volume in volumes {
+        let prefix = volume_prefix(own_file, &volume);
+        let AttachedVolume { id, pool, name, .. } = volume;
         let of = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
-        let prefix = format!("{stem}.{}.", devices.first().unwrap_or(&pool).replace('/', "_"));
         let file = download(&client, (of, &id), directory, &prefix).await?;
         saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }
     Ok(())
+}
+
+/// Returns how the name of a volume's file begins, given the file of its instance.
+pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> String {
+    let name = instance.file_name().unwrap_or_default().to_string_lossy();
+    let stem = name.split(".tar").next().unwrap_or_default();
+    format!("{stem}.{}.", volume.devices.first().unwrap_or(&volume.pool).replace('/', "_"))
 }
 
 /// Returns the path of the file; `None` if that is standard output. `prefix` precedes the name that the server proposes.

@@ -1,9 +1,11 @@
 //! `basalt import`: make an instance of a backup file. `basalt storage volume import` uses the same functions.
 
+mod volumes;
+
 use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::Result;
-use basalt_client::{Client, Path, Source};
+use basalt_client::{Client, Path, Progress, Source};
 use basalt_types::operation::Operation;
 use clap::Args;
 
@@ -23,12 +25,22 @@ pub(crate) struct Import {
     /// Target member or @GROUP
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
+    /// Ignore the files that `export --with-volumes` has written beside FILE
+    #[arg(long)]
+    without_volumes: bool,
 }
 
 pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let client = context.client()?.at(args.target.as_deref());
     let names = (args.name.as_deref(), args.storage.as_deref());
-    let name = upload(context, &client, Path::of("instances"), &args.file, names).await?;
+    let is_alone = args.without_volumes || args.file == FilePath::new(STANDARD);
+    let name = match if is_alone { None } else { volumes::find(&args.file)? } {
+        Some((instance, volumes)) => {
+            send(context, &client, names.0, |feed| client.upload_with_volumes((&instance, &volumes), names, feed))
+                .await?
+        }
+        None => upload(context, &client, Path::of("instances"), &args.file, names).await?,
+    };
     context.say(format!("Created instance {name}"))
 }
 
@@ -45,9 +57,22 @@ pub(crate) async fn upload(
     } else {
         Source::File(file.to_owned())
     };
+    send(context, client, name, |feed| client.upload_backup(to, file, (name, pool), feed)).await
+}
+
+/// Shows the progress of an `upload`, and returns the name of what it has created.
+async fn send<Fut>(
+    context: &Context,
+    client: &Client,
+    name: Option<&str>,
+    upload: impl FnOnce(Progress) -> Fut,
+) -> Result<String>
+where
+    Fut: Future<Output = basalt_client::Result<Operation>>,
+{
     let (bar, feed) = progress::transfer("Importing");
     // The server unpacks the file as it arrives.
-    let started = Box::pin(client.upload_backup(to, file, (name, pool), feed)).await;
+    let started = Box::pin(upload(feed)).await;
     bar.finish_and_clear();
     let made = context.follow(client, &started?, "Importing").await?;
     Ok(name.map(str::to_owned).or_else(|| created_name(&made)).unwrap_or_default())

@@ -42,6 +42,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         kind: kind.into(),
         config: Config { pool: Some(pool_of), ..config },
         volumes: Vec::new(),
+        backup_id: String::new(),
         project_created_at: None,
         inherited_roots: Vec::new(),
         volume_ids: Vec::new(),

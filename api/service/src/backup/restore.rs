@@ -16,7 +16,7 @@ use serde_json::{Map, json};
 use tokio::sync::oneshot;
 
 use super::progress::{Arrived, PROGRESS};
-use super::size;
+use super::{ended, size};
 use crate::await_applied::to_the_end;
 use crate::call::Call;
 use crate::error::Error;
@@ -65,10 +65,7 @@ impl Restore {
     /// Like [`Restore::start`] for a file in the body of a request. The response ends the body, so this waits for the operation.
     pub(crate) async fn upload(self, call: Call, arrived: Arrived) -> Outcome {
         let begun = self.start(call.clone(), Some(arrived)).await?;
-        match begun.id.parse().ok().and_then(|id| call.tasks.operations.get(id)) {
-            Some(handle) => outcome::started(&handle.over().await),
-            None => outcome::started(&begun),
-        }
+        outcome::started(&ended(&call, begun).await)
     }
 
     /// Does all of it within an operation.

@@ -10,19 +10,18 @@ use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;
 
-use super::volumes::NewVolumes;
-use super::{ROOT, find, url, visible};
+use super::{ROOT, find, url, visible, volumes};
 use crate::backup::reported;
-use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::{Error, refuse};
+use crate::instance::import::new_volumes::NewVolumes;
 use crate::instance::import::{self, owner};
 use crate::instance::{new_instance, shared_volumes};
 use crate::operation::New;
 use crate::outcome::{self, Listed, Outcome};
 use crate::volume::find::named;
 use crate::volume::import::checked;
-use crate::{instance_resource, saved_disks, volume_resource, wait};
+use crate::{saved_disks, volume_resource, wait};
 
 /// Returns the member that has the storage volume of a series, or else had it at its last backup. Empty for an instance, and if
 /// the backup does not say.
@@ -129,7 +128,7 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
             index.volumes.clear();
         }
         let wanted = import::ImportOptions { project, target, name, pool };
-        let volumes = NewVolumes::plan(&call, (&backup_target, false), &wanted, index).await?;
+        let volumes = volumes::plan(&call, (&backup_target, false), &wanted, index).await?;
         return Box::pin(restore_instance(call, wanted, file, volumes)).await;
     }
     let pool = import::pool(&call.view, &project, &pool, &index)?;
@@ -141,32 +140,15 @@ async fn restore_instance(
     call: Call,
     wanted: import::ImportOptions,
     file: Box<dyn BackupFile>,
-    mut planned: NewVolumes,
+    planned: NewVolumes,
 ) -> Outcome {
     let is_second = import::is_second(&call.view, &wanted, &planned.index);
-    let own: Vec<String> = planned.index.volumes.iter().flat_map(|volume| volume.devices.clone()).collect();
-    let (mut instance, snapshots, mut warnings) = import::separated(&planned.preview, wanted, &planned.index, &own)?;
+    let (mut instance, snapshots, mut warnings) = planned.records(wanted)?;
     if is_second {
         warnings.extend(reported(shared_volumes::detach_host_paths(&call.view, &mut instance)));
     }
     warnings.extend(shared_volumes::warnings(&planned.preview.view, &instance));
-    if planned.volumes.is_empty() {
-        let restore = Restore { record: Record::Instance(Box::new(instance), snapshots), file };
-        return outcome::warned(outcome::started(&restore.start(call, None).await?), warnings);
-    }
-    planned.check(&instance)?;
-    warnings.append(&mut planned.warnings);
-    let new = instance_resource::operation(&instance.name, &instance.project);
-    let started = call.start(new, |call, handle| async move {
-        let restored = planned.restore((instance.clone(), file), &call, &handle).await?;
-        let view = call.latest();
-        for volume in restored.iter().filter_map(|id| view.volumes.get(id)) {
-            call.happened("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
-        }
-        call.happened_to("instance-created", &instance);
-        Ok(Map::new())
-    });
-    outcome::warned(started, warnings)
+    outcome::warned(outcome::started(&planned.start((instance, snapshots, file), call, None).await?), warnings)
 }
 
 pub async fn delete(call: Call, name: String, backup: String) -> Outcome {

@@ -24,12 +24,12 @@ use basalt_types::backup_target as wire;
 use basalt_types::operation::Operation;
 use serde_json::Map;
 
-use super::volumes::{self, NewVolumes};
+use super::volumes::plan;
 use super::{find, url};
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::Error;
-use crate::instance::import::{self, owner};
+use crate::instance::import::{self, new_volumes, owner};
 use crate::instance::new_instance;
 use crate::operation::{Handle, New};
 use crate::outcome::{self, Outcome};
@@ -145,17 +145,18 @@ async fn try_instance(
         pool: pool.to_owned(),
     };
     let index = bare(file.index());
-    let mut planned = NewVolumes::plan(call, (backup_target, true), &wanted, index).await?;
-    planned.volumes.iter_mut().for_each(|(volume, _)| make_temporary(volume));
+    let mut planned = plan(call, (backup_target, true), &wanted, index).await?;
+    planned.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
     let (mut made, _, _) = import::record(&planned.preview, wanted, &planned.index)?;
     made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
     let id = made.id;
-    planned.check(&made)?;
-    let restored = planned.restore((made, file), call, handle).await?;
+    let root = (made, Vec::new(), file);
+    planned.check(&root)?;
+    let restored = planned.restore(root, call, handle).await?;
     let outcome = runs(call, id).await;
     let request = call.force_run(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
-    volumes::delete(call, &restored).await?;
+    new_volumes::delete(call, &restored).await?;
     outcome
 }
 
@@ -206,7 +207,7 @@ async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: 
     make_temporary(&mut made);
     let id = made.id;
     Restore { record: Record::Volume(Box::new(made), snapshots), file }.run(call, handle).await?;
-    volumes::delete(call, &[id]).await
+    new_volumes::delete(call, &[id]).await
 }
 
 /// Removes the schedules of a volume, and marks it for deletion after a crash.

@@ -6,6 +6,7 @@
 //! ```
 //! Nothing in the file is trusted: anybody may have written it.
 
+pub(crate) mod new_volumes;
 pub mod owner;
 mod root;
 mod translate;
@@ -16,7 +17,7 @@ use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
 use basalt_model::{
     Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
-    device, keys, quota,
+    VolumeId, device, keys, quota,
 };
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
@@ -25,13 +26,13 @@ use basalt_types::instance as wire;
 
 use super::shared_volumes;
 use crate::backup::progress::Arrived;
-use crate::backup::restore::{Record, Restore};
-use crate::backup::{moment, reported};
+use crate::backup::{ended, moment, reported};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::snapshot_name;
 use crate::outcome::{self, Outcome};
 use crate::spec;
+use new_volumes::NewVolumes;
 use translate::{Foreign, Translated};
 
 /// What the request says besides the file.
@@ -44,20 +45,22 @@ pub struct ImportOptions {
     pub pool: String,
 }
 
-pub async fn restore(call: Call, wanted: ImportOptions, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
-    let (restore, warnings) = checked(&call, wanted, file)?;
-    outcome::warned(restore.upload(call, arrived).await, warnings)
-}
-
-/// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
-pub(crate) fn checked(
-    call: &Call,
+/// Imports the instance in `file`. `volume_files` are either none, or those of all volumes that were exported with it.
+pub async fn restore(
+    call: Call,
     wanted: ImportOptions,
-    file: Box<dyn BackupFile>,
-) -> Result<(Restore, Vec<String>), Error> {
-    let (instance, snapshots, mut warnings) = separated(call, wanted, file.index(), &[])?;
-    warnings.extend(shared_volumes::warnings(&call.view, &instance));
-    Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
+    (file, volume_files): (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>),
+    arrived: Option<Arrived>,
+) -> Outcome {
+    let mut index = file.index().clone();
+    let left_out = volumes::match_files(&mut index, &volume_files)?;
+    let planned = NewVolumes::plan(&call, &wanted, (index, volume_files), volumes::WITHOUT_VOLUMES)?;
+    let (instance, snapshots, mut warnings) = planned.records(wanted)?;
+    warnings.extend(shared_volumes::warnings(&planned.preview.view, &instance));
+    warnings.extend(reported(left_out));
+    let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), arrived)).await?;
+    // The response ends the body, so it waits for the operation.
+    outcome::warned(outcome::started(&ended(&call, begun).await), warnings)
 }
 
 /// Whether the instance comes back beside its original, rather than in its place.
@@ -68,12 +71,12 @@ pub(crate) fn is_second(view: &StateView, wanted: &ImportOptions, index: &Index)
     })
 }
 
-/// Like [`record`], without the volumes of other instances. The devices in `own` refer to volumes that are restored with it.
-pub(crate) fn separated(
+/// Like [`record`], without the volumes of other instances. Those in `own` are restored with it.
+fn separated(
     call: &Call,
     wanted: ImportOptions,
     index: &Index,
-    own: &[String],
+    own: &[VolumeId],
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     let view = &call.view;
     let is_second = is_second(view, &wanted, index);

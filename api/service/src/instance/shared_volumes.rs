@@ -8,7 +8,7 @@ use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{disk, volume};
 use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Content, CustomVolume};
-use basalt_model::{ProjectName, StateView};
+use basalt_model::{ProjectName, StateView, VolumeId};
 
 use crate::saved_disks::host_path;
 
@@ -18,24 +18,24 @@ const NAMED: usize = 5;
 const WARNINGS: usize = 20;
 
 /// Takes all volumes from an instance that comes back beside its original, and from its snapshots, which would attach them
-/// again when they are restored. The devices in `own` stay, and so do unused volumes that are not the original's
+/// again when they are restored. The volumes in `own` stay, and so do unused volumes that are not the original's
 /// (`is_other`). Returns what was left out.
 pub(crate) fn detach_all(
     view: &StateView,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
-    own: &[String],
+    own: &[VolumeId],
     is_other: impl Fn(&CustomVolume) -> bool,
 ) -> Vec<String> {
     let mut left_out = Vec::new();
     let new = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
-            if own.contains(&device) {
-                continue;
-            }
             // Volumes of this name on any member count: the instance may move.
             let named: Vec<&CustomVolume> = view.volumes_named(&pool, &new.project, &volume).collect();
+            if named.iter().any(|found| own.contains(&found.id)) {
+                continue;
+            }
             let why = if named.is_empty() || !named.iter().all(|found| is_other(found)) {
                 "belongs to the original instance".to_owned()
             } else if let Some(users) = names(&new, named.iter().flat_map(|found| view.instances_with(found))) {

@@ -23,10 +23,10 @@ use crate::call::HttpCall;
 use crate::error::Error;
 
 /// Pieces of the body that wait for their reader.
-const DEPTH: usize = 8;
+pub(super) const DEPTH: usize = 8;
 
 /// The index is at the beginning of the file.
-const INDEX_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const INDEX_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Reads the index of the backup in the body, and calls `work` with it. The body is read on until that has returned.
 pub(crate) async fn receive<F, Fut>(call: &HttpCall, work: F) -> Outcome
@@ -62,7 +62,7 @@ async fn pass(body: &mut BodyDataStream, pieces: mpsc::Sender<Bytes>, arrived: &
 }
 
 /// The file, which fails if the client disconnects: a part of an archive may look like a whole one.
-fn whole(pieces: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
+pub(super) fn whole(pieces: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
     let next = |pieces: Option<mpsc::Receiver<Bytes>>| async move {
         let mut pieces = pieces?;
         match pieces.recv().await {

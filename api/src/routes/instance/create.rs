@@ -6,7 +6,7 @@ use basalt_types::instance::Post;
 
 use super::import;
 use crate::call::HttpCall;
-use crate::route::{Access, BYTES, Route, is_file};
+use crate::route::{Access, BYTES, Parameter, Route, is_file};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -17,6 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates an instance, or imports one from a backup file or another server.",
         )
         .at_member()
+        .with(&[Parameter::Files])
         .takes::<Post>()
         .takes_raw(BYTES)
         .starts_operation(),

@@ -1,8 +1,9 @@
-//! `POST /1.0/instances` with a backup file as its body.
+//! `POST /1.0/instances` with a backup file as its body, or with all files of an export with volumes.
 
 mod volumes;
 
 use basalt_model::target::Target;
+use basalt_service::instance::import::volumes::check_supported;
 use basalt_service::instance::import::{ImportOptions, owner, restore};
 use basalt_service::instance::new_instance;
 use basalt_service::outcome::Outcome;
@@ -10,13 +11,18 @@ use basalt_service::outcome::Outcome;
 use crate::call::HttpCall;
 use crate::dialect::name_header;
 use crate::routes::backup::receive::receive;
+use crate::routes::backup::several;
 
 /// The member that handles the request owns the instance.
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
+    let files = call.query("files").map(several::lengths).transpose()?;
+    if files.is_some() {
+        check_supported(&call.view)?;
+    }
     let with_volumes = match target {
-        Target::Any => volumes::member(&call, &project).await?,
+        Target::Any => volumes::member(&call, &project, files.is_some()).await?,
         Target::Member(_) | Target::Group(_) => None,
     };
     let owner = owner::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
@@ -25,5 +31,10 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
         let text = |name: &str| name_header(&call.headers, name).map(str::to_owned);
         ImportOptions { project, target, name: text("name")?, pool: text("pool")? }
     };
-    receive(&call, |file, arrived| restore((*call).clone(), wanted, file, arrived)).await
+    match files {
+        Some(lengths) => several::receive(&call, &lengths, |files| restore((*call).clone(), wanted, files, None)).await,
+        None => {
+            receive(&call, |file, arrived| restore((*call).clone(), wanted, (file, Vec::new()), Some(arrived))).await
+        }
+    }
 }

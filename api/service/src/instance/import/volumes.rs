@@ -2,11 +2,49 @@
 
 use basalt_model::volume::{CustomVolume, Origin};
 use basalt_model::{MemberName, NodeId, PoolName, ProjectName, StateView, VolumeName, keys};
-use basalt_types::backup_file::Index;
+use basalt_port::backups::BackupFile;
+use basalt_types::backup_file::{AttachedVolume, Index};
+
+use super::new_volumes::check_level;
+use crate::error::Error;
+
+pub(super) const WITHOUT_VOLUMES: &str = "basalt import --without-volumes";
+
+/// Checks that every member can take the files of volumes together with that of an instance.
+///
+/// # Errors
+/// A member may run an earlier release, which would take them all for one file.
+pub fn check_supported(view: &StateView) -> Result<(), Error> {
+    check_level(view, WITHOUT_VOLUMES)
+}
+
+/// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from the
+/// list, and returned as left out.
+pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> Result<Vec<String>, Error> {
+    if files.is_empty() {
+        let left_out = |AttachedVolume { pool, name, .. }| {
+            format!("the exported data of storage volume {pool}/{name}, which only `basalt import FILE` reads")
+        };
+        return Ok(index.volumes.drain(..).map(left_out).collect());
+    }
+    if !files.iter().map(|file| &file.index().backup_id).eq(index.volumes.iter().map(|volume| &volume.id)) {
+        let why = "must be those of one export: the instance, and then each volume in the order of its index";
+        return Err(Error::invalid("files", why));
+    }
+    Ok(Vec::new())
+}
 
 /// A member that has all of the instance's volumes that still exist: `me` if it is one. The stock clients cannot name one.
-pub fn with_volumes(view: &StateView, project: &ProjectName, index: &Index, me: NodeId) -> Option<MemberName> {
-    let owners = index.config.container.as_ref()?.devices.values().filter_map(|device| {
+/// If the request `has_volumes`, those that were exported with the instance do not count: it gets its own.
+pub fn with_volumes(
+    view: &StateView,
+    project: &ProjectName,
+    (index, has_volumes): (&Index, bool),
+    me: NodeId,
+) -> Option<MemberName> {
+    let is_copied = |device: &String| has_volumes && index.volumes.iter().any(|volume| volume.devices.contains(device));
+    let devices = index.config.container.as_ref()?.devices.iter().filter(|(name, _)| !is_copied(name));
+    let owners = devices.filter_map(|(_, device)| {
         let pool = PoolName::new(keys::disk::POOL.text(device)?).ok()?;
         // A directory in the volume may follow its name.
         let name = VolumeName::new(keys::disk::SOURCE.text(device)?.split('/').next()?).ok()?;

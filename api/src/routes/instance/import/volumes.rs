@@ -16,7 +16,11 @@ const HEAD: usize = 1 << 20;
 
 /// Looks at the beginning of the file, and leaves the request as it was. No member is returned if any would do, or if the file
 /// cannot be read: the import then says why.
-pub(super) async fn member(call: &HttpCall, project: &ProjectName) -> Result<Option<MemberName>, Error> {
+pub(super) async fn member(
+    call: &HttpCall,
+    project: &ProjectName,
+    has_volumes: bool,
+) -> Result<Option<MemberName>, Error> {
     if call.view.members.len() < 2 || call.view.volumes.is_empty() {
         return Ok(None);
     }
@@ -32,7 +36,7 @@ pub(super) async fn member(call: &HttpCall, project: &ProjectName) -> Result<Opt
     }
     let head = bytes::Bytes::from(head);
     let file = call.ports.backups.open(Box::new(Cursor::new(head.clone()))).await;
-    let member = file.ok().and_then(|file| with_volumes(&call.view, project, file.index(), call.me()));
+    let member = file.ok().and_then(|file| with_volumes(&call.view, project, (file.index(), has_volumes), call.me()));
     let whole = stream::iter([Ok(head)].into_iter().chain(failed)).chain(body);
     call.request.put(Request::from_parts(parts, Body::from_stream(whole)));
     Ok(member)

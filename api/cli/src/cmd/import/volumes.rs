@@ -1,0 +1,71 @@
+//! Finds the files of the storage volumes that were exported with an instance.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Seek};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use basalt_client::ExportedFile;
+use basalt_types::backup_file::{AttachedVolume, Index};
+
+use crate::cmd::export::volume_prefix;
+
+/// The server takes no larger index.
+const MAX_INDEX: u64 = 8 << 20;
+/// The server's decoder may read further ahead than ours.
+const READ_AHEAD: u64 = 256 << 10;
+
+/// Returns the file of an instance and those of its volumes. `None` if it was not exported with any.
+pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile>)>> {
+    let Some((instance, index)) = open(file).filter(|(_, index)| !index.volumes.is_empty()) else { return Ok(None) };
+    let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+    let beside = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    let beside: Vec<PathBuf> = beside.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
+    let volumes: Result<Vec<_>> = index.volumes.iter().map(|volume| file_of(volume, file, &beside)).collect();
+    Ok(Some((instance, volumes?)))
+}
+
+/// Chooses by content: the rest of the name depends on the compression, and another export may have used the same name.
+fn file_of(volume: &AttachedVolume, instance: &Path, beside: &[PathBuf]) -> Result<ExportedFile> {
+    let prefix = volume_prefix(instance, volume);
+    let is_named = |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
+    let mut named = beside.iter().filter(is_named);
+    let mut readable = named.clone().filter_map(|path| open(path));
+    if let Some((file, _)) = readable.find(|(_, index)| index.backup_id == volume.id) {
+        return Ok(file);
+    }
+    let AttachedVolume { pool, name, .. } = volume;
+    let problem = match named.next() {
+        Some(other) => format!("{} is damaged, or from another export", other.display()),
+        None => format!("{} is missing", instance.with_file_name(format!("{prefix}{name}.tar*")).display()),
+    };
+    bail!(
+        "{problem}: put the file of storage volume {pool}/{name} that was exported with {} beside it, or use \
+         --without-volumes",
+        instance.display()
+    )
+}
+
+/// Reads the index of a file that Basalt has written. `None` for anything else, which is left to the server.
+fn open(path: &Path) -> Option<(ExportedFile, Index)> {
+    // A pipe can be read only once.
+    let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
+    let mut file = File::open(path).ok()?;
+    let index = {
+        let mut archive = tar::Archive::new(decoder(BufReader::new(&file))?);
+        let first = archive.entries().ok()?.next()?.ok()?;
+        serde_json::from_reader(BufReader::new(first.take(MAX_INDEX))).ok()?
+    };
+    let head = size.min(file.stream_position().ok()? + READ_AHEAD);
+    Some((ExportedFile { path: path.to_owned(), head, rest: size - head }, index))
+}
+
+fn decoder<'a>(mut file: impl BufRead + 'a) -> Option<Box<dyn Read + 'a>> {
+    Some(match file.fill_buf().ok()? {
+        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
+        [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(liblzma::bufread::XzDecoder::new_multi_decoder(file)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file).ok()?),
+        _ => Box::new(file),
+    })
+}

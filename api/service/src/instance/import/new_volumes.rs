@@ -1,0 +1,236 @@
+//! Restores an instance with the storage volumes that were saved with it, from a backup target or from files. They always
+//! become new volumes.
+//!
+//! ```text
+//!  check everything on a copy of the state --> restore each volume, marked --> restore the instance: removes the marks
+//! ```
+//! After a failure, the volumes are deleted. After a crash, this member deletes the marked ones when it starts again.
+
+use std::sync::Arc;
+
+use basalt_model::command::{InstanceCommand, VolumeCommand};
+use basalt_model::instance::Instance;
+use basalt_model::keys::disk;
+use basalt_model::keys::volume::VOLATILE_RESTORES;
+use basalt_model::level::LEVEL_10;
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{CustomVolume, Report};
+use basalt_model::{ClusterState, Command, PoolName, StateView, VolumeId, VolumeName, device};
+use basalt_port::backups::BackupFile;
+use basalt_types::backup_file::{AttachedVolume, Index};
+use basalt_types::operation::Operation;
+use basalt_types::{Devices, Map};
+
+use super::{ImportOptions, is_second, separated};
+use crate::backup::progress::Arrived;
+use crate::backup::restore::{Record, Restore};
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::Handle;
+use crate::volume::import::record;
+use crate::{instance_resource, volume_resource, wait};
+
+/// Length of a generated name, without its number.
+const NAME_CHARS: usize = 56;
+
+/// An instance to restore: its record, those of its snapshots, and the content.
+pub(crate) type Root = (Instance, Vec<Snapshot>, Box<dyn BackupFile>);
+
+pub(crate) struct NewVolume {
+    pub(crate) record: CustomVolume,
+    snapshots: Vec<Snapshot<VolumeSpec>>,
+    file: Box<dyn BackupFile>,
+}
+
+/// The volumes that a restore will create.
+pub(crate) struct NewVolumes {
+    /// The request, with a view in which the volumes already exist.
+    pub(crate) preview: Call,
+    /// The index of the instance, whose devices refer to the new volumes.
+    pub(crate) index: Index,
+    pub(crate) volumes: Vec<NewVolume>,
+    warnings: Vec<String>,
+    /// The command that restores the instance without them.
+    alternative: &'static str,
+}
+
+impl NewVolumes {
+    /// Chooses names and pools for the volumes that `index` lists, whose `files` are in that order. Nothing is changed yet.
+    pub(crate) fn plan(
+        call: &Call,
+        wanted: &ImportOptions,
+        (index, files): (Index, Vec<Box<dyn BackupFile>>),
+        alternative: &'static str,
+    ) -> Result<Self, Error> {
+        let saved = index.volumes.clone();
+        if !saved.is_empty() {
+            check_level(&call.view, alternative)?;
+        }
+        let preview = call.clone();
+        let mut planned = NewVolumes { preview, index, volumes: Vec::new(), warnings: Vec::new(), alternative };
+        for (volume, file) in saved.iter().zip(files) {
+            planned.add(wanted, volume, file)?;
+        }
+        let pairs = || saved.iter().zip(planned.volumes.iter().map(|new| &new.record));
+        let config = &mut planned.index.config;
+        if let Some(found) = &mut config.container {
+            let new = |name: &String, _: &Map| pairs().find(|(old, _)| old.devices.contains(name));
+            redirect(&mut found.devices, &mut found.expanded_devices, new);
+        }
+        // A snapshot may have the volume under another device, or another volume under the same device.
+        for found in &mut config.snapshots {
+            let new = |_: &String, properties: &Map| pairs().find(|(old, _)| refers_to(properties, old));
+            redirect(&mut found.devices, &mut found.expanded_devices, new);
+        }
+        Ok(planned)
+    }
+
+    fn add(&mut self, wanted: &ImportOptions, saved: &AttachedVolume, file: Box<dyn BackupFile>) -> Result<(), Error> {
+        let call = &self.preview;
+        let pool = super::pool(&call.view, &wanted.project, &wanted.pool, file.index())?;
+        let name = self.free_name(wanted, &pool, &saved.name)?;
+        let (volume, snapshots, left_out) = record(call, &call.pool(pool.as_str())?, name.as_str(), file.index())?;
+        self.warnings.extend(left_out);
+        if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
+            self.warnings.push(format!("storage volume {}/{} is restored as {pool}/{name}", saved.pool, saved.name));
+        }
+        let (id, epoch) = (volume.id, volume.epoch);
+        self.assume(&Command::Volume(VolumeCommand::Create {
+            volume: Box::new(volume.clone()),
+            snapshots: snapshots.clone(),
+        }))?;
+        self.assume(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
+        self.volumes.push(NewVolume { record: volume, snapshots, file });
+        Ok(())
+    }
+
+    /// Returns the old name if the instance replaces its original, or else one that starts with the instance's name.
+    fn free_name(&self, wanted: &ImportOptions, pool: &PoolName, old: &str) -> Result<VolumeName, Error> {
+        let view = &self.preview.view;
+        let instance = if wanted.name.is_empty() { &self.index.name } else { &wanted.name };
+        let stem: String = format!("{instance}-{old}").chars().take(NAME_CHARS).collect();
+        let old = (!is_second(view, wanted, &self.index)).then(|| old.to_owned());
+        let numbered = (2..view.volumes.len() + 2).map(|number| format!("{stem}-{number}"));
+        let mut names =
+            old.into_iter().chain([stem.clone()]).chain(numbered).filter_map(|name| VolumeName::new(name).ok());
+        let free = names.find(|name| view.volumes_named(pool, &wanted.project, name).next().is_none());
+        free.ok_or_else(|| Error::invalid("name", format!("{stem:?} is not a valid name for a storage volume")))
+    }
+
+    fn assume(&mut self, command: &Command) -> Result<(), Error> {
+        let mut state = ClusterState::clone(&self.preview.view);
+        state.apply(command)?;
+        self.preview.view = StateView::new(self.preview.view.version, Arc::new(state));
+        Ok(())
+    }
+
+    /// Returns the records of the instance and its snapshots, which have no volumes of other instances, and warnings.
+    pub(crate) fn records(&self, wanted: ImportOptions) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
+        let own: Vec<VolumeId> = self.volumes.iter().map(|new| new.record.id).collect();
+        let (instance, snapshots, mut warnings) = separated(&self.preview, wanted, &self.index, &own)?;
+        warnings.extend_from_slice(&self.warnings);
+        Ok((instance, snapshots, warnings))
+    }
+
+    /// Checks the name, the quotas and the restrictions of the instance before any data is read.
+    pub(crate) fn check(&mut self, (instance, snapshots, _): &Root) -> Result<(), Error> {
+        let (instance, snapshots) = (Box::new(instance.clone()), snapshots.clone());
+        self.assume(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
+    }
+
+    /// Starts the operation that restores everything. See [`Restore::start`].
+    pub(crate) async fn start(mut self, root: Root, call: Call, arrived: Option<Arrived>) -> Result<Operation, Error> {
+        if self.volumes.is_empty() {
+            let (instance, snapshots, file) = root;
+            return Restore { record: Record::Instance(Box::new(instance), snapshots), file }
+                .start(call, arrived)
+                .await;
+        }
+        self.check(&root)?;
+        let instance = root.0.clone();
+        let new = instance_resource::operation(&instance.name, &instance.project);
+        Ok(call.service.clone().start_operation(new, |handle| async move {
+            let restored = self.restore(root, &call, &handle).await?;
+            let view = call.latest();
+            for volume in restored.iter().filter_map(|id| view.volumes.get(id)) {
+                call.happened("storage-volume-created", volume_resource::url(volume), Some(&volume.project));
+            }
+            call.happened_to("instance-created", &instance);
+            Ok(serde_json::Map::new())
+        }))
+    }
+
+    /// Restores the volumes and then the instance, or nothing. Returns the volumes.
+    pub(crate) async fn restore(self, root: Root, call: &Call, handle: &Handle) -> Result<Vec<VolumeId>, Error> {
+        let (volumes, alternative, mut begun) = (self.volumes, self.alternative, Vec::new());
+        let restored = async {
+            let (instance, snapshots, file) = root;
+            for NewVolume { mut record, snapshots, file } in volumes {
+                begun.push(record.id);
+                record.config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
+                let name = record.name.clone();
+                let restore = Restore { record: Record::Volume(Box::new(record), snapshots), file };
+                restore.run(call, handle).await.map_err(|error| failed(name.as_str(), &error, alternative))?;
+            }
+            Restore { record: Record::Instance(Box::new(instance), snapshots), file }.run(call, handle).await
+        };
+        match Box::pin(restored).await {
+            Ok(()) => Ok(begun),
+            Err(error) => Err(undo(call, &begun, error).await),
+        }
+    }
+}
+
+/// Refuses to restore volumes with an instance while a member may be unable to.
+pub(crate) fn check_level(view: &StateView, alternative: &str) -> Result<(), Error> {
+    if view.feature_level < LEVEL_10 {
+        let why = format!("the backup includes storage volumes: upgrade all members first, or use `{alternative}`");
+        return Err(Error::Refused(why));
+    }
+    Ok(())
+}
+
+fn refers_to(properties: &Map, volume: &AttachedVolume) -> bool {
+    // A directory in the volume may follow its name.
+    let name = disk::SOURCE.text(properties).and_then(|source| source.split('/').next());
+    (disk::POOL.text(properties), name) == (Some(&volume.pool), Some(&volume.name))
+}
+
+/// Makes each device refer to the volume that `new` finds for it, if any.
+fn redirect<'a>(
+    own: &mut Devices,
+    expanded: &mut Devices,
+    new: impl Fn(&String, &Map) -> Option<(&'a AttachedVolume, &'a CustomVolume)>,
+) {
+    for (name, properties) in expanded {
+        let Some((_, volume)) = new(name, properties) else { continue };
+        device::set_volume(properties, &volume.pool, &volume.name);
+        // This overrides a device of a profile, which refers to the original.
+        own.insert(name.clone(), properties.clone());
+    }
+}
+
+pub(crate) fn failed(volume: &str, error: &Error, alternative: &str) -> Error {
+    Error::Refused(format!("storage volume {volume}: {error} (`{alternative}` omits the volumes)"))
+}
+
+/// Deletes the volumes of a failed restore. Returns its error, which also names those that remain.
+async fn undo(call: &Call, volumes: &[VolumeId], mut error: Error) -> Error {
+    for id in volumes {
+        if let Err(why) = delete(call, &[*id]).await
+            && let Some(CustomVolume { pool, name, .. }) = call.latest().volumes.get(id)
+        {
+            error = Error::Refused(format!("{error}; cannot delete the new storage volume {pool}/{name}: {why}"));
+        }
+    }
+    error
+}
+
+/// Deletes volumes that no instance uses, and waits until they are gone.
+pub(crate) async fn delete(call: &Call, volumes: &[VolumeId]) -> Result<(), Error> {
+    for &id in volumes {
+        call.propose(Command::Volume(VolumeCommand::Delete { id })).await?;
+        wait::volume::gone(&call.tasks, id).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Receives the files of an instance and its storage volumes in the body of one request.
+//!
+//! ```text
+//!  head of the instance | head of each volume | rest of each volume | rest of the instance
+//! ```
+//! A head contains the index, so everything is checked before any data is stored. The rests are in the order of the restore,
+//! so no file has to be kept on the server.
+
+use std::io::{self, Cursor};
+
+use basalt_port::backups::BackupFile;
+use basalt_service::outcome::Outcome;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::mpsc;
+use tokio_util::io::{ReaderStream, StreamReader};
+
+use super::receive::{DEPTH, INDEX_DEADLINE, whole};
+use crate::body::discard;
+use crate::call::HttpCall;
+use crate::error::Error;
+
+/// Each file has a decoder, and its head is kept in memory.
+const MAX_FILES: usize = 64;
+const MAX_HEADS: u64 = 128 << 20;
+
+const PIECE: usize = 256 << 10;
+
+/// The file of the instance, and those of its volumes.
+type Files = (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>);
+
+/// The length of the rest of a file, and where it goes.
+type Rest = (u64, mpsc::Sender<Bytes>);
+
+/// Parses the parameter `files` into the lengths of the head and the rest of each file.
+pub(crate) fn lengths(text: &str) -> Result<Vec<(u64, u64)>, Error> {
+    let pair = |text: &str| {
+        let (head, rest) = text.split_once(':')?;
+        Some((head.parse::<u64>().ok()?, rest.parse().ok()?))
+    };
+    let all: Option<Vec<_>> = text.split(',').map(pair).collect();
+    let all = all.ok_or_else(|| Error::invalid("files", "must be a list of HEAD:REST, in bytes"))?;
+    if all.len() > MAX_FILES || all.iter().fold(0, |sum, (head, _)| head.saturating_add(sum)) > MAX_HEADS {
+        let why = format!("are more than {MAX_FILES}, or their indexes are too large: import each file separately");
+        return Err(Error::invalid("files", why));
+    }
+    Ok(all)
+}
+
+/// Reads the index of each file, and calls `work` with the files. The body is read on until that has returned.
+pub(crate) async fn receive<Fut>(call: &HttpCall, lengths: &[(u64, u64)], work: impl FnOnce(Files) -> Fut) -> Outcome
+where
+    Fut: Future<Output = Outcome>,
+{
+    let mut body = call.request.take()?.into_body().into_data_stream();
+    let answer = async {
+        let mut body = StreamReader::new((&mut body).map_err(io::Error::other));
+        let (mut files, mut rests) = (Vec::new(), Vec::new());
+        for &length in lengths {
+            let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, length)).await;
+            let (file, rest) = opened.map_err(|_| Error::Timeout)??;
+            files.push(file);
+            rests.push(rest);
+        }
+        let mut files = files.into_iter();
+        let instance = files.next().ok_or_else(|| Error::invalid("files", "is empty"))?;
+        rests.rotate_left(1);
+        let mut work = Box::pin(work((instance, files.collect())));
+        tokio::select! {
+            answer = &mut work => answer,
+            () = pass(&mut body, rests) => work.await,
+        }
+    };
+    let answer = answer.await;
+    discard(&mut body).await;
+    answer
+}
+
+async fn open(
+    call: &HttpCall,
+    body: impl AsyncRead + Unpin,
+    (head, rest): (u64, u64),
+) -> Result<(Box<dyn BackupFile>, Rest), Error> {
+    let mut bytes = Vec::new();
+    if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
+        return Err(Error::invalid("body", "ended early"));
+    }
+    let (pieces, arriving) = mpsc::channel(DEPTH);
+    let file = Cursor::new(bytes).chain(StreamReader::new(whole(arriving)).take(rest));
+    Ok((call.ports.backups.open(Box::new(file)).await?, (rest, pieces)))
+}
+
+/// Passes each rest on to its file. If the body ends early, the readers learn that from their closed channels.
+async fn pass(mut body: impl AsyncRead + Unpin, rests: Vec<Rest>) {
+    for (length, pieces) in rests {
+        let mut rest = ReaderStream::with_capacity((&mut body).take(length), PIECE);
+        while let Some(piece) = rest.next().await {
+            let Ok(piece) = piece else { return };
+            // A reader may be done before the end of its file.
+            let _ = pieces.send(piece).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_are_bounded() {
+        assert_eq!(lengths("1:2,3:0").unwrap(), [(1, 2), (3, 0)]);
+        for wrong in ["1", "1:2,", "-1:2", &format!("1:0,{}:0", u64::MAX), &["1:1"; MAX_FILES + 1].join(",")] {
+            assert!(lengths(wrong).is_err(), "{wrong}");
+        }
+    }
+}
