@@ -10,14 +10,16 @@ use crate::Space;
 
 /// Magic numbers of `statfs`, and the first kernel that can mount the file system with an id map.
 const IDMAP_SINCE: &[(u64, (u32, u32))] = &[
-    (0xEF53, (5, 12)),      // ext4
-    (0x5846_5342, (5, 12)), // xfs
-    (0x4D44, (5, 12)),      // fat
+    (EXT4_MAGIC, (5, 12)),
+    (XFS_MAGIC, (5, 12)),
+    (0x4D44, (5, 12)), // fat
     (BTRFS_MAGIC, (5, 15)),
     (0xF2F5_2010, (5, 18)), // f2fs
     (0x0102_1994, (6, 3)),  // tmpfs
     (0xCA45_1A4E, (6, 18)), // bcachefs
 ];
+const EXT4_MAGIC: u64 = 0xEF53;
+const XFS_MAGIC: u64 = 0x5846_5342;
 const ZFS_MAGIC: u64 = 0x2FC1_2FC1;
 const BTRFS_MAGIC: u64 = 0x9123_683E;
 
@@ -39,6 +41,12 @@ pub fn idmap_mounts(path: &Path) -> io::Result<bool> {
 /// Whether `path` is on btrfs.
 pub(crate) fn is_btrfs(path: &Path) -> io::Result<bool> {
     Ok(magic(path)? == BTRFS_MAGIC)
+}
+
+/// Whether direct I/O to `path` is safe. On a file system with data checksums, a buffer that a guest changes during the
+/// write can leave a block that cannot be read.
+pub(crate) fn suits_direct_io(path: &Path) -> io::Result<bool> {
+    Ok([EXT4_MAGIC, XFS_MAGIC].contains(&magic(path)?))
 }
 
 fn magic(path: &Path) -> io::Result<u64> {

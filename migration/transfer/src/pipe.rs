@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -21,6 +21,11 @@ use crate::window::Window;
 
 /// Size of full chunks: a block of a volume's stream just fits, so that none is copied twice.
 const CHUNK: usize = 260 << 10;
+/// A write of this size allocates a full chunk, since growing the chunk would copy all that it holds.
+const LARGE: usize = 64 << 10;
+/// Unused bytes before a full chunk. On AMD Zen 3, glibc 2.36 copies 25 times slower if the target is 1 to 31 bytes further
+/// into its page than the source. Between page-aligned buffers, our length and the TLS record header both cause that.
+const LEAD: usize = 128;
 /// Longest message in bytes: one that names 10,000 snapshots has about one million.
 const MESSAGE: usize = 16 << 20;
 /// In place of a length.
@@ -115,7 +120,15 @@ impl Output {
 
     /// Waits until this many bytes fit into the current chunk.
     fn poll_space(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<()>> {
-        if self.chunk.len() + length > CHUNK { self.poll_send(cx) } else { Poll::Ready(Ok(())) }
+        if self.chunk.len() + length > CHUNK {
+            ready!(self.poll_send(cx))?;
+        }
+        if self.chunk.is_empty() && length >= LARGE {
+            self.chunk = BytesMut::with_capacity(LEAD + CHUNK);
+            self.chunk.put_bytes(0, LEAD);
+            self.chunk.advance(LEAD);
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Writes a message and everything before it.

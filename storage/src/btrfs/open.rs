@@ -45,6 +45,9 @@ pub(crate) async fn open(
         Err(error) => return Err(setup.give_up(was_mounted, error).await),
         Ok(store) => store,
     };
+    if let Err(error) = setup.use_direct_io().await {
+        tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.place);
+    }
     let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.place);
     Ok(Store { native: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }
@@ -233,6 +236,27 @@ impl Setup {
         };
         let mount = Invocation::new("mount").args(["-t", "btrfs", "-o"]).arg(options);
         self.run("mount", mount.arg(disk.display().to_string()).arg(directory)).await
+    }
+
+    /// Otherwise the host caches the pool's data twice, and writes reach the disk only at the next sync.
+    async fn use_direct_io(&self) -> Result<(), Error> {
+        match &self.source {
+            Source::File { path, .. } if filesystem::suits_direct_io(path).unwrap_or(false) => {
+                self.change_loop_devices("enable direct I/O", path, "--direct-io=on").await
+            }
+            Source::File { .. } | Source::Device(_) | Source::Directory(_) => Ok(()),
+        }
+    }
+
+    /// Applies an option of `losetup` to the devices of a file.
+    async fn change_loop_devices(&self, step: &str, file: &Path, option: &str) -> Result<(), Error> {
+        let find = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
+        let found = self.runner.run(find.arg(file.display().to_string())).await;
+        let devices = found.map_err(|error| Error::exec(&self.place, "find loop device", error))?.text();
+        for device in devices.split_whitespace() {
+            self.run(step, Invocation::new("losetup").args([option, device])).await?;
+        }
+        Ok(())
     }
 
     async fn unmount(&self) -> Result<(), Error> {

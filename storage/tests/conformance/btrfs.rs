@@ -60,6 +60,7 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     let (size, mount) = (config(&[("size", "1GiB")]), host.pool_dir(name));
     let open = || open_pool(host, name, PoolKind::Btrfs, &size);
     let store = open().await?;
+    direct_io_where_it_is_safe(&dir.join("disks/tank.btrfs")).await;
     let unknown = config(&[("size", "1GiB"), ("btrfs.mount_options", "fubar")]);
     let refused = update_pool(host, name, PoolKind::Btrfs, &unknown).await.unwrap_err();
     assert!(refused.kind() == ErrorKind::Invalid && refused.to_string().contains("btrfs.mount_options"), "{refused}");
@@ -110,6 +111,13 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
         remove_pool(host, name, PoolKind::Btrfs, &size).await?;
     }
     Ok(())
+}
+
+async fn direct_io_where_it_is_safe(disk: &Path) {
+    let disk = disk.to_str().unwrap();
+    let holder = run(&["findmnt", "-no", "FSTYPE", "--target", disk]).await;
+    let direct = run(&["losetup", "--noheadings", "--output", "DIO", "--associated", disk]).await;
+    assert_eq!(direct.trim() == "1", ["ext4", "xfs"].contains(&holder.trim()), "on {holder}");
 }
 
 /// As long as no volume has had a size, btrfs counts nothing.

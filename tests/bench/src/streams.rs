@@ -12,7 +12,7 @@ use basalt_tests::testbed::{Options, Testbed};
 
 /// Files of 16 MiB.
 const FILES: usize = repeats(64);
-const ROUNDS: usize = repeats(3);
+const ROUNDS: usize = repeats(5);
 
 /// Kinds of pools that are measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,10 +96,11 @@ impl Pipe {
         let fill = fill("from/data");
         pipe.shell(&match kind {
             Kind::Dir => format!("mkdir from to && {fill} && mv from/data from/state"),
-            // The testbed unmounts what is in its directory.
+            // The testbed unmounts what is in its directory. A pool's loop device uses direct I/O too.
             Kind::Btrfs => format!(
                 "for side in from to; do truncate -s 4G $side.img && mkfs.btrfs -q $side.img && mkdir $side && \
-                 mount -o loop $side.img $side || exit 1; done && {fill} && btrfs subvolume snapshot -r from from/state"
+                 mount -o loop $side.img $side || exit 1; losetup --direct-io=on $(findmnt -no SOURCE $side); done && \
+                 {fill} && btrfs subvolume snapshot -r from from/state"
             ),
         })?;
         Ok(pipe)

@@ -27,12 +27,7 @@ pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<
 impl Setup {
     /// Lets the mounted file system use all of its file.
     async fn fill(&self, file: &Path) -> Result<(), Error> {
-        let find = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
-        let found = self.runner.run(find.arg(file.display().to_string())).await;
-        let devices = found.map_err(|error| Error::exec(&self.place, "find loop device", error))?.text();
-        for device in devices.split_whitespace() {
-            self.run("enlarge loop device", Invocation::new("losetup").args(["--set-capacity", device])).await?;
-        }
+        self.change_loop_devices("enlarge loop device", file, "--set-capacity").await?;
         let resize = Invocation::new("btrfs").args(["filesystem", "resize", "max"]);
         self.run("enlarge file system", resize.arg(self.directory.display().to_string())).await
     }
