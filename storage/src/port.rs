@@ -8,6 +8,7 @@
 //! **Cancellation.** Dropping a future may leave an incomplete object, which the next `ensure` or `destroy` of that
 //! object completes or removes; the same holds after `kill -9`. A missing volume or snapshot is [`Error::NotFound`].
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use async_trait::async_trait;
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::delta::ChangedBlocks;
 use crate::image::ImageFiles;
 use crate::volume::raised_size;
 use crate::{
@@ -144,6 +146,28 @@ pub trait Snapshots: Send + Sync + Debug {
 
     /// The volume's files as they were at that point.
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error>;
+
+    /// Reports how the disk in `view`, a view of this snapshot, differs from the [base](Self::keep_base) of a series of
+    /// backups. `None` without a disk, and in pools that need no base or cannot tell. May read all that has changed.
+    async fn changed_blocks(
+        &self,
+        _snapshot: (VolumeId, SnapshotId),
+        _view: &TreeView,
+        _series: VolumeId,
+    ) -> Result<Option<ChangedBlocks>, Error> {
+        Ok(None)
+    }
+
+    /// Makes a snapshot of a disk the base of a series, in place of the previous one. Once the snapshot is removed, the pool
+    /// keeps its state out of sight. It may release a base at any time, as that only costs one complete read.
+    async fn keep_base(&self, _snapshot: (VolumeId, SnapshotId), _series: VolumeId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Releases all bases but those of these volumes and series. May come at any time.
+    async fn release_bases(&self, _except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Images that are unpacked in a pool, once each, as origins of volumes.

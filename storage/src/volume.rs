@@ -9,6 +9,7 @@ use basalt_model::{Epoch, Fingerprint, InstanceId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::delta::ChangedBlocks;
 use crate::shift::IdMap;
 
 /// The directory in a volume that becomes `/`.
@@ -221,6 +222,7 @@ pub struct TreeView {
     map: Option<IdMap>,
     device: Option<PathBuf>,
     begun: Option<i64>,
+    changed_blocks: Option<ChangedBlocks>,
     /// Resources that the driver holds for the view.
     _lease: Option<Box<dyn Debug + Send + Sync>>,
 }
@@ -228,7 +230,7 @@ pub struct TreeView {
 impl TreeView {
     /// For drivers: the volume's directory, the id map of its tree, and resources to hold as long as the view exists.
     pub fn new(volume: PathBuf, map: Option<IdMap>, lease: Option<Box<dyn Debug + Send + Sync>>) -> Self {
-        TreeView { volume, map, device: None, begun: None, _lease: lease }
+        TreeView { volume, map, device: None, begun: None, changed_blocks: None, _lease: lease }
     }
 
     /// For drivers whose snapshots share their files with the volume: a view of a snapshot that was begun in this second.
@@ -241,6 +243,16 @@ impl TreeView {
     #[must_use]
     pub(crate) fn with_device(self, device: PathBuf) -> Self {
         TreeView { device: Some(device), ..self }
+    }
+
+    /// Adds what the pool has [reported](crate::Snapshots::changed_blocks) about this view.
+    #[must_use]
+    pub fn with_changed_blocks(self, changed_blocks: Option<ChangedBlocks>) -> Self {
+        TreeView { changed_blocks, ..self }
+    }
+
+    pub(crate) fn changed_blocks(&self) -> Option<&ChangedBlocks> {
+        self.changed_blocks.as_ref()
     }
 
     /// A view of a volume that is attached, with the guest's own ids. The caller makes sure that it stays there.

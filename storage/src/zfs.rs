@@ -7,6 +7,7 @@
 //!                              stamped: basalt:{instance,epoch,owner,ready}
 //!   /instances/<id>/disk       the disk of a virtual machine, or a block volume; without zvols a sparse file in <id>
 //!   /instances/<id>@snap-<snapshot>      a snapshot; basalt:guid names its state if it holds a copy
+//!   /instances/<id>@kept-<...>           with basalt:base: the state of the last backup of a disk, see [`bases`]
 //!   /branches/<id>.<n>         former content of the volume, from before a restore to a snapshot that was not its
 //!                              newest, with the snapshots taken until then; `.next` is about to become the volume,
 //!                              after a restore or in place of an older volume
@@ -30,12 +31,14 @@
 //! it does not support; [`Flavour`] covers the other differences. [`argv`] and [`parse`] are pure.
 
 mod argv;
+mod bases;
 mod branches;
 mod build;
 mod cut;
 mod daemon;
 mod follow;
 mod images;
+mod increment;
 mod names;
 mod native;
 pub(crate) mod open;
@@ -93,6 +96,8 @@ pub(crate) struct ZfsStore {
     released: Arc<std::sync::Mutex<Vec<ViewClone>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
     unpacking: Arc<Mutex<()>>,
+    /// Set while the pool is known to have no bases, which saves listing its snapshots.
+    lacks_bases: Arc<Mutex<bool>>,
     /// Size of the blocks of new volumes and images, unless they have one of their own.
     block_size: Option<u64>,
 }

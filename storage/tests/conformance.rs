@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod accounting;
+mod bases;
 mod btrfs;
 mod outside;
 mod protected;

@@ -20,6 +20,7 @@ const LIMIT: Duration = Duration::from_secs(3600);
 fn pools_conform_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
     conforms(&["--exact", "conformance::zfs::conforms"]).unwrap();
+    conforms(&["--exact", "conformance::zfs::changed_blocks_are_reported"]).unwrap();
 }
 
 /// Crashes, out-of-space conditions and external changes there.

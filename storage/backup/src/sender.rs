@@ -10,6 +10,7 @@
 //! **Failure.** A killed member begins again with the same snapshot, and a backup that was complete already is only
 //! reported. If the volume moves away meanwhile, the run has failed.
 
+mod bases;
 mod checksums;
 
 use std::collections::BTreeSet;
@@ -85,7 +86,7 @@ impl Sender {
     pub async fn run(self, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            _ = futures_util::future::join3(self.clean_up(), self.work(), self.update_metrics()) => {}
+            _ = futures_util::future::join4(self.clean_up(), self.work(), self.update_metrics(), self.release_bases()) => {}
         }
     }
 
@@ -169,6 +170,10 @@ impl Sender {
         let mut volumes = vec![key.0];
         volumes.extend(self.cluster.view().group_volumes(key.0, id).iter().map(|part| part.volume));
         let failed = outcome.err();
+        if failed.is_none() {
+            // Before the report, after which the snapshots are removed.
+            self.keep_bases(&key, id).await;
+        }
         if let Some(why) = &failed {
             self.metrics.failures.inc();
             tracing::warn!(volume = %key.0, backup_target = %key.1, why, "a backup has failed");
@@ -290,6 +295,8 @@ impl Sender {
         let held = self.pools.lock(volume).read().await;
         let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
         drop(held);
+        let changed = self.changed_blocks(&store, (volume, backup.id), &tree, series).await;
+        let tree = tree.with_changed_blocks(changed);
         Ok(Source { series, guid, at: backup.created_at, state: State { view: Arc::new(tree), live: false }, subject })
     }
 

@@ -196,6 +196,11 @@ pub(super) fn send(base: Option<&str>, point: &str) -> Invocation {
     }
 }
 
+/// Sends the changes since an earlier snapshot without optional features, so with the fewest kinds of records.
+pub(super) fn send_plain(base: &str, point: &str) -> Invocation {
+    zfs("send").args(["-i", base, point]).deadline(STREAM)
+}
+
 /// Sends the rest of a stream that was cut off.
 pub(super) fn send_rest(token: &str) -> Invocation {
     zfs("send").args(["-t", token]).deadline(STREAM)
@@ -285,6 +290,7 @@ mod tests {
             destroy("p/instances/i"),
             send(None, "p/instances/i@snap-s"),
             send(Some("p/instances/i@snap-s"), "p/instances/i@snap-t"),
+            send_plain("p/instances/i@kept-k", "p/instances/i@snap-t"),
             send_rest("1-a"),
             explain("1-a"),
             receive("p/views/v@snap-s", None, (&[("canmount", "noauto")], &["sharenfs"])),

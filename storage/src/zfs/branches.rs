@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_model::{SnapshotId, VolumeId};
 use tokio::sync::MutexGuard;
 
-use super::names::{self, Dataset, EPOCH, GUID};
+use super::names::{self, BASE, Dataset, EPOCH, GUID};
 use super::parse::{self, Properties};
 use super::run::is_missing;
 use super::{ZfsStore, argv};
@@ -23,6 +23,8 @@ pub(super) struct UserSnapshot {
     pub(super) newest: bool,
     /// Whether it holds the state of a disk that is a zvol.
     pub(super) has_zvol: bool,
+    /// Whether its state stays as a [base](super::bases) when it is removed.
+    pub(super) is_base: bool,
     /// Name of its state.
     pub(super) guid: Guid,
 }
@@ -146,7 +148,7 @@ impl ZfsStore {
 
     /// All snapshots that users have taken of a volume, oldest first.
     pub(super) async fn user_snapshots(&self, id: VolumeId) -> Result<Vec<UserSnapshot>, Error> {
-        const PROPERTIES: [&str; 4] = ["createtxg", "used", EPOCH, GUID];
+        const PROPERTIES: [&str; 5] = ["createtxg", "used", EPOCH, GUID, BASE];
         let volume = self.names.volume(id).name;
         let mut all = self.zfs.get_all(&volume, &PROPERTIES).await?;
         let at = |found: &Properties| found.bytes("createtxg").unwrap_or(0);
@@ -172,6 +174,7 @@ impl ZfsStore {
                     used,
                     newest,
                     has_zvol: disk.is_some(),
+                    is_base: own && found.local(BASE).is_some(),
                     guid,
                 })
             })
@@ -221,7 +224,7 @@ impl ZfsStore {
     pub(super) async fn sweep(&self) -> Result<(), Error> {
         let _writing = self.origins.write().await;
         loop {
-            let mut all = self.zfs.get_all(&self.names.root, &["origin", EPOCH]).await?;
+            let mut all = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
             // Disks are cloned, and go, together with their volumes.
             all.retain(|name, _| !names::is_disk(name));
             let gone = Garbage::of(&all, &self.names.root);
@@ -281,7 +284,8 @@ impl Garbage {
             let within = name.split('@').next().unwrap_or(name);
             let aside = within.starts_with(&format!("{deleted}/")) && !name.ends_with(&names::snapshot(""));
             let (cloned, going) = (origins.contains(name.as_str()), datasets.iter().any(|dataset| dataset == within));
-            name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !going
+            let is_base = name.starts_with(&format!("{root}/instances/")) && all[*name].local(BASE).is_some();
+            name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !going && !is_base
         };
         let snapshots = all.keys().filter(hidden).cloned().collect();
         Garbage { datasets, snapshots }

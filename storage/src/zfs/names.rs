@@ -18,6 +18,8 @@ pub(super) const OWNER: &str = "basalt:owner";
 pub(super) const CUSTOM: &str = "custom";
 /// On a snapshot: the name of its state, if another one was the first to hold that.
 pub(super) const GUID: &str = "basalt:guid";
+/// On a snapshot: the series of backups whose base it is.
+pub(super) const BASE: &str = "basalt:base";
 
 /// The snapshot that marks an image as complete.
 pub(super) const SNAPSHOT: &str = "readonly";

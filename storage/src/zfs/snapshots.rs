@@ -1,5 +1,6 @@
 //! Snapshots of a ZFS pool. The head of the `zfs` module describes how a volume is restored.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,6 +14,7 @@ use super::names::{self, Dataset, EPOCH, INSTANCE, OWNER, READY};
 use super::quotas::{LIMITS, Quotas, RESERVED};
 use super::run::is_missing;
 use super::{ZfsStore, argv, parse};
+use crate::delta::ChangedBlocks;
 use crate::shift::{self, IdMap};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem};
 
@@ -76,6 +78,8 @@ impl Snapshots for ZfsStore {
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         self.destroy_released_views().await;
         self.require(id).await?;
+        // A later base would rule out a rollback.
+        self.release_bases_of(id).await;
         let (taken, dataset) = (self.find_snapshot(id, snapshot).await?, self.names.volume(id));
         self.zfs.unmount(&dataset).await?;
         // A volume and its disk cannot be rolled back at once.
@@ -105,12 +109,8 @@ impl Snapshots for ZfsStore {
         let Some(taken) = self.user_snapshots(id).await?.into_iter().find(|taken| taken.id == snapshot) else {
             return Ok(());
         };
-        match self.zfs.try_destroy(&taken.name()).await {
-            Err(error) if has_clones(error.stderr()) => {
-                self.zfs.rename("hide snapshot", &taken.name(), &names::hidden_snapshot(&taken.dataset)).await?;
-            }
-            Err(error) if !is_missing(&error) => return Err(self.zfs.failed("remove snapshot", error)),
-            Ok(()) | Err(_) => {}
+        if taken.is_base || !self.destroy_unless_cloned(&taken.name()).await? {
+            self.zfs.rename("hide snapshot", &taken.name(), &names::hidden_snapshot(&taken.dataset)).await?;
         }
         if taken.dataset == self.names.volume(id).name { Ok(()) } else { self.sweep().await }
     }
@@ -131,9 +131,35 @@ impl Snapshots for ZfsStore {
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
         }
     }
+
+    async fn changed_blocks(
+        &self,
+        (id, snapshot): (VolumeId, SnapshotId),
+        view: &TreeView,
+        series: VolumeId,
+    ) -> Result<Option<ChangedBlocks>, Error> {
+        self.compare_with_base((id, snapshot), view, series).await
+    }
+
+    async fn keep_base(&self, (id, snapshot): (VolumeId, SnapshotId), series: VolumeId) -> Result<(), Error> {
+        self.replace_base(&self.find_snapshot(id, snapshot).await?, series).await
+    }
+
+    async fn release_bases(&self, except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
+        self.release_other_bases(except).await
+    }
 }
 
 impl ZfsStore {
+    /// Returns whether the snapshot is gone.
+    pub(super) async fn destroy_unless_cloned(&self, snapshot: &str) -> Result<bool, Error> {
+        match self.zfs.try_destroy(snapshot).await {
+            Err(error) if has_clones(error.stderr()) => Ok(false),
+            Err(error) if !is_missing(&error) => Err(self.zfs.failed("remove snapshot", error)),
+            Ok(()) | Err(_) => Ok(true),
+        }
+    }
+
     /// Finishes an interrupted move of ids, and syncs the volume to the pool.
     pub(super) async fn recover_ids(&self, id: VolumeId) -> Result<Option<IdMap>, Error> {
         let dataset = self.names.volume(id);
@@ -171,6 +197,7 @@ impl ZfsStore {
 
     /// Makes a complete, unmounted dataset of `views` the content of a volume, which keeps its snapshots.
     pub(super) async fn refresh(&self, id: VolumeId, made: &Dataset) -> Result<(), Error> {
+        self.release_bases_of(id).await;
         let reading = self.origins.read().await;
         let (volume, next) = (self.names.volume(id), self.names.next(id));
         self.release(&volume).await?;

@@ -34,9 +34,9 @@ pub(super) struct Stamp {
 
 impl ZfsStore {
     pub(super) fn new(zfs: Zfs, block_size: Option<u64>) -> Self {
-        let (origins, unfinished, exchanging, released, unpacking) = Default::default();
+        let (origins, unfinished, exchanging, released, unpacking, lacks_bases) = Default::default();
         let names = zfs.names.clone();
-        ZfsStore { zfs, names, origins, unfinished, exchanging, released, unpacking, block_size }
+        ZfsStore { zfs, names, origins, unfinished, exchanging, released, unpacking, lacks_bases, block_size }
     }
 
     pub(super) fn unfinished(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
@@ -275,7 +275,8 @@ impl Volumes for ZfsStore {
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
         let used = self.require(id).await?.used.unwrap_or(0);
-        Ok(used.saturating_sub(self.unwritten(&self.names.volume(id)).await?))
+        let unwritten = self.unwritten(&self.names.volume(id)).await?;
+        Ok(used.saturating_sub(unwritten).saturating_sub(self.used_by_bases(id).await?))
     }
 
     async fn space(&self) -> Result<Space, Error> {
@@ -283,7 +284,9 @@ impl Volumes for ZfsStore {
         let found = self.zfs.get(&self.names.root, &["used", "available"]).await?;
         let found = found.ok_or_else(|| self.zfs.gone())?;
         let used = found.bytes("used").unwrap_or(0);
-        Ok(Space { total: used.saturating_add(found.bytes("available").unwrap_or(0)), used })
+        let space = Space { total: used.saturating_add(found.bytes("available").unwrap_or(0)), used };
+        self.release_bases_if_full(space).await;
+        Ok(space)
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {

@@ -49,6 +49,11 @@ async fn conforms() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_blocks_are_reported() {
+    with_pool(super::bases::changed_blocks).await;
+}
+
 /// Crashes, out-of-space conditions, and operator actions.
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_survive() {

@@ -5,7 +5,6 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use basalt_btrfs::extents::Extents;
 use basalt_runtime::ignore_missing;
 
 use super::State;
@@ -127,9 +126,8 @@ impl Describer<'_> {
             return Ok(());
         }
         if let Some(maps) = maps
-            && let Some(extents) = Extents::open(&path)?
+            && let Some(mut map) = ExtentMap::open(view, &path, maps)?
         {
-            let mut map = ExtentMap::new(extents, maps);
             self.sums(&File::open(path)?, size, Some(&mut map))?;
             return map.end();
         }
@@ -155,7 +153,7 @@ impl Describer<'_> {
     }
 
     /// Writes the checksum of each piece that is not all zeros.
-    fn sums(&mut self, file: &File, size: u64, mut map: Option<&mut ExtentMap>) -> io::Result<()> {
+    fn sums(&mut self, file: &File, size: u64, mut map: Option<&mut ExtentMap<'_>>) -> io::Result<()> {
         let (out, whole) = (&mut *self.packer.out, self.packer.whole && self.full.is_some());
         let (mut at, mut piece) = (0, Vec::new());
         while let Some((start, end)) = next_data(file, at, size)? {

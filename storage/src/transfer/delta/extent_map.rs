@@ -1,5 +1,6 @@
 //! The checksum of each piece of a disk, with a hash of the extents that hold it. A piece that is still in the same extents
-//! need not be read again. The map is only a cache: any earlier one will do, and a damaged one is ignored.
+//! need not be read again. Where the pool reports [`ChangedBlocks`] instead of extents, the hash names the snapshot. The map is
+//! only a cache: any earlier one will do, and a damaged one is ignored.
 //!
 //! ```text
 //!   (number of the piece, from 1: u64 | hash of its extents | checksum, or zeros for a piece of zeros)*  0: u64
@@ -7,26 +8,44 @@
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use basalt_btrfs::extents::Extents;
 
+use super::ChangedBlocks;
 use super::content::{PIECE, sum};
 use super::known::Sum;
+use crate::TreeView;
 use crate::transfer::block::{Reader, Writer};
 use crate::transfer::record::number;
 
+/// How the pool shows that a piece has not changed.
+enum Evidence<'a> {
+    Extents(Extents),
+    Changes(&'a ChangedBlocks),
+}
+
 /// Reads an earlier map while it writes the new one.
-pub(super) struct ExtentMap {
-    extents: Extents,
+pub(super) struct ExtentMap<'a> {
+    evidence: Evidence<'a>,
     earlier: Reader,
     /// The next entry of `earlier`.
     next: Option<(u64, Sum, Sum)>,
     out: Writer,
 }
 
-impl ExtentMap {
-    pub(super) fn new(extents: Extents, (mut earlier, out): (Reader, Writer)) -> Self {
-        ExtentMap { extents, next: entry(&mut earlier), earlier, out }
+impl<'a> ExtentMap<'a> {
+    /// `None` if the pool cannot tell which parts of this disk change.
+    pub(super) fn open(
+        view: &'a TreeView,
+        disk: &Path,
+        (mut earlier, out): (Reader, Writer),
+    ) -> io::Result<Option<Self>> {
+        let evidence = match view.changed_blocks() {
+            Some(changes) => Some(Evidence::Changes(changes)),
+            None => Extents::open(disk)?.map(Evidence::Extents),
+        };
+        Ok(evidence.map(|evidence| ExtentMap { evidence, next: entry(&mut earlier), earlier, out }))
     }
 
     /// Returns the checksum of a piece; `compute` is called unless it is known. Pieces must be requested in order.
@@ -36,12 +55,20 @@ impl ExtentMap {
         compute: impl FnOnce() -> io::Result<Option<Sum>>,
     ) -> io::Result<Option<Sum>> {
         let number = piece.start / PIECE as u64 + 1;
-        let Some(place) = self.extents.identify(piece)?.map(|identity| sum(&identity)) else { return compute() };
+        let place = match &mut self.evidence {
+            Evidence::Extents(extents) => extents.identify(piece.clone())?.map(|identity| sum(&identity)),
+            Evidence::Changes(changes) => Some(changes.state),
+        };
+        let Some(place) = place else { return compute() };
         while self.next.is_some_and(|(next, ..)| next < number) {
             self.next = entry(&mut self.earlier);
         }
+        let holds = |former: Sum, checksum: Sum| match &self.evidence {
+            Evidence::Extents(_) => former == place,
+            Evidence::Changes(changes) => changes.is_unchanged(piece.start, former, checksum == Sum::default()),
+        };
         let checksum = match self.next {
-            Some((_, former, checksum)) if former == place => checksum,
+            Some((next, former, checksum)) if next == number && holds(former, checksum) => checksum,
             Some(_) | None => compute()?.unwrap_or_default(),
         };
         self.out.put(&number.to_le_bytes())?;

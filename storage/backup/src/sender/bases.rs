@@ -1,0 +1,100 @@
+//! Has pools keep the state of each disk's last backup, if they need it to tell what has changed, and only as long as the
+//! volume is backed up from this member. Nothing here fails a backup: without a base, the disk is read completely.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_model::keys::instance::BACKUPS_TARGET;
+use basalt_model::volume::Content;
+use basalt_model::{NodeId, SnapshotId, StateView, VolumeId};
+use basalt_runtime::chain;
+use basalt_storage::delta::ChangedBlocks;
+use basalt_storage::{Store, TreeView};
+use tokio::time::Instant;
+
+use super::{Key, PAUSE, PendingBackup, Sender};
+use crate::repository::volume_series;
+
+/// How often pools are checked without a reason: a base may have been kept just as it became useless.
+const RECHECK: Duration = Duration::from_secs(3600);
+
+impl Sender {
+    /// Asks the pool what has changed. That keeps the volume busy, so whoever wants to change it as a whole comes first.
+    pub(super) async fn changed_blocks(
+        &self,
+        store: &Store,
+        snapshot: (VolumeId, SnapshotId),
+        tree: &TreeView,
+        series: VolumeId,
+    ) -> Option<ChangedBlocks> {
+        let volume = snapshot.0;
+        let _held = self.pools.lock(volume).export_volume().await;
+        tokio::select! {
+            changed = store.snapshots.changed_blocks(snapshot, tree, series) => changed.unwrap_or_else(|error| {
+                tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
+                None
+            }),
+            () = self.pools.lock(volume).recalled() => None,
+        }
+    }
+
+    /// Makes the snapshots of a complete backup the bases of the next one.
+    pub(super) async fn keep_bases(&self, key: &Key, id: SnapshotId) {
+        let (view, me) = (self.cluster.view(), self.cluster.standing().me);
+        let Some(run) = PendingBackup::find(&view, key, id, me) else { return };
+        let volumes = run.volumes.iter().map(|backup| (*backup, volume_series(run.series, backup.volume)));
+        let wanted = disks(&view, me, key, run.series);
+        let all: Vec<_> = volumes.chain([(run.backup, run.series)]).collect();
+        for (backup, series) in all {
+            let volume = backup.volume;
+            let store = view.pool_of(volume).and_then(|pool| self.pools.get(&pool).ok());
+            let (Some(store), true) = (store, wanted.contains(&(volume, series))) else { continue };
+            let _held = self.pools.lock(volume).read().await;
+            if let Err(error) = store.snapshots.keep_base((volume, backup.id), series).await {
+                tracing::info!(%volume, error = chain(&error), "cannot keep a base; the next backup will read all data");
+            }
+        }
+    }
+
+    /// Releases the bases that no backup will use, also those from before a restart.
+    pub(super) async fn release_bases(&self) {
+        // After a restart, the local view may lack series.
+        while self.cluster.linearizable().await.is_err() {
+            tokio::time::sleep(PAUSE).await;
+        }
+        let (mut known, mut checked, mut since) = (BTreeSet::new(), BTreeSet::new(), Instant::now());
+        loop {
+            let (view, me, begun) = (self.cluster.view(), self.cluster.standing().me, Instant::now());
+            let wanted: BTreeSet<_> = view.series.iter().flat_map(|(key, one)| disks(&view, me, key, one.id)).collect();
+            // This visits all series, so it is limited to 1 % of the time.
+            let pause = (100 * begun.elapsed()).max(PAUSE);
+            if !known.is_subset(&wanted) || since.elapsed() >= RECHECK {
+                (checked, since) = (BTreeSet::new(), begun);
+            }
+            for (pool, store) in self.pools.open() {
+                if !checked.contains(&pool)
+                    && let Err(error) = store.snapshots.release_bases(&wanted).await
+                {
+                    tracing::warn!(%pool, error = chain(&error), "cannot release the bases of backups yet");
+                }
+                checked.insert(pool);
+            }
+            known = wanted;
+            tokio::time::sleep(pause).await;
+            // A pool may be opened without a change of the view.
+            let _ = tokio::time::timeout(60 * PAUSE, self.cluster.changed_since(view.version)).await;
+        }
+    }
+}
+
+/// Returns the disks that this member regularly backs up in a series, each with its own series.
+fn disks(view: &StateView, me: NodeId, (root, target): &Key, series: VolumeId) -> Vec<(VolumeId, VolumeId)> {
+    let volume = view.volume(*root).filter(|_| view.volume_owner(*root) == Some(me));
+    let Some(volume) = volume.filter(|volume| BACKUPS_TARGET.text(&volume.config()) == Some(target.as_str())) else {
+        return Vec::new();
+    };
+    let attached = volume.instance().map(|instance| view.saved_volumes(instance)).unwrap_or_default();
+    let attached = attached.into_iter().filter(|(volume, _)| volume.content == Content::Block);
+    let own = (volume.content() == Content::Block).then_some((*root, series));
+    attached.map(|(volume, _)| (volume.id, volume_series(series, volume.id))).chain(own).collect()
+}

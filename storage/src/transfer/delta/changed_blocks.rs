@@ -1,0 +1,93 @@
+//! What a pool reports about the changes of a disk between two of its snapshots.
+
+use std::ops::Range;
+
+use super::content::{PIECE, sum};
+use super::known::Sum;
+
+/// Identifies the disk of a snapshot, and says how it differs from that of an earlier one, if that is known.
+#[derive(Debug)]
+pub struct ChangedBlocks {
+    pub(super) state: Sum,
+    since: Option<(Sum, Touched)>,
+}
+
+/// The parts of a disk that may have changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Touched {
+    pub(crate) written: Pieces,
+    /// These are zeros now, and may have been before.
+    pub(crate) freed: Pieces,
+}
+
+impl ChangedBlocks {
+    /// States are named by numbers that are equal only for disks with equal size and content.
+    pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], Touched)>) -> Self {
+        let name = |state: [u64; 3]| sum(state.map(u64::to_le_bytes).as_flattened());
+        let since = since.map(|(base, Touched { written, freed })| {
+            (name(base), Touched { written: written.sorted(), freed: freed.sorted() })
+        });
+        ChangedBlocks { state: name(state), since }
+    }
+
+    /// Whether the piece at this offset still has the content that it had in state `former`.
+    pub(super) fn is_unchanged(&self, offset: u64, former: Sum, was_zeros: bool) -> bool {
+        self.since.as_ref().is_some_and(|(base, Touched { written, freed })| {
+            *base == former && !written.contains(offset) && (was_zeros || !freed.contains(offset))
+        })
+    }
+}
+
+/// Ranges of piece numbers. Unlike ranges of bytes, they take little memory however scattered the writes are.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pieces(Vec<Range<u64>>);
+
+impl Pieces {
+    /// Adds the pieces that these bytes are in.
+    pub(crate) fn add(&mut self, offset: u64, length: u64) {
+        self.push(offset / PIECE as u64..offset.saturating_add(length).div_ceil(PIECE as u64));
+    }
+
+    fn push(&mut self, range: Range<u64>) {
+        match self.0.last_mut() {
+            Some(last) if (last.start..=last.end).contains(&range.start) => last.end = last.end.max(range.end),
+            Some(_) | None => self.0.push(range),
+        }
+    }
+
+    fn sorted(mut self) -> Self {
+        self.0.sort_unstable_by_key(|range| range.start);
+        let mut sorted = Pieces::default();
+        for range in self.0 {
+            sorted.push(range);
+        }
+        sorted
+    }
+
+    /// The ranges must be [sorted](Self::sorted).
+    fn contains(&self, offset: u64) -> bool {
+        let piece = offset / PIECE as u64;
+        self.0.get(self.0.partition_point(|range| range.end <= piece)).is_some_and(|range| range.contains(&piece))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_untouched_pieces_of_the_base_are_unchanged() {
+        let (piece, mut touched) = (PIECE as u64, Touched::default());
+        touched.freed.add(6 * piece + 1, u64::MAX);
+        touched.freed.add(0, 1);
+        touched.written.add(3 * piece - 1, 2);
+        touched.written.add(7 * piece, piece);
+        let (base, changes) = (ChangedBlocks::new([1; 3], None), ChangedBlocks::new([2; 3], Some(([1; 3], touched))));
+        let unchanged = |former, was_zeros| -> Vec<u64> {
+            (0..9).filter(|number| changes.is_unchanged(number * piece, former, was_zeros)).collect()
+        };
+        assert_eq!(unchanged(base.state, false), [1, 4, 5]);
+        assert_eq!(unchanged(base.state, true), [0, 1, 4, 5, 6, 8]);
+        assert!(unchanged(Sum::default(), true).is_empty(), "the map of another state proves nothing");
+    }
+}

@@ -1,0 +1,186 @@
+//! Bases: the states of disks at their last backup, which ZFS needs to tell what has changed since.
+//!
+//! ```text
+//!   <id>@snap-S --keep--> with basalt:base=<series> --remove--> <id>@kept-* --release--> no property --> destroyed
+//! ```
+//! **Failure.** Each step is one command. A hidden snapshot without the property, or outside `instances`, is garbage for the
+//! next sweep. A missing or outdated base only costs a complete read: an extent map is used with no other snapshot than the
+//! one that it was made of.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::{chain, spawn_blocking};
+
+use super::branches::UserSnapshot;
+use super::cut::Part;
+use super::increment::Increment;
+use super::names::{self, BASE};
+use super::run::is_missing;
+use super::{ZfsStore, argv};
+use crate::delta::{ChangedBlocks, Touched};
+use crate::{Error, Space, TreeView, disk};
+
+/// The object that holds the data of a zvol. That of a file is its inode number.
+const ZVOL_OBJECT: u64 = 1;
+/// Bases are released if less than this fraction of the pool is free: guests need the space more.
+const SCARCE: u64 = 10;
+
+#[derive(Debug)]
+struct Base {
+    name: String,
+    series: Option<VolumeId>,
+    /// Creation time, as a transaction number of the pool.
+    at: u64,
+    /// Bytes that only it holds.
+    used: u64,
+}
+
+impl ZfsStore {
+    /// The bases of a dataset and of all below it.
+    async fn bases(&self, dataset: &str) -> Result<Vec<Base>, Error> {
+        let all = self.zfs.get_all(dataset, &[BASE, "createtxg", "used"]).await?;
+        let used = |name: &str| all.get(name).and_then(|found| found.bytes("used")).unwrap_or(0);
+        let snapshots = all.iter().filter(|(name, _)| name.contains('@'));
+        let bases = snapshots.filter_map(|(name, found)| {
+            let (series, at) = (found.local(BASE)?.parse().ok(), found.bytes("createtxg")?);
+            Some(Base { name: name.clone(), series, at, used: used(name) + used(&names::disk(name)) })
+        });
+        Ok(bases.collect())
+    }
+
+    async fn bases_of(&self, id: VolumeId) -> Result<Vec<Base>, Error> {
+        let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|lacks| *lacks);
+        if lacks_bases { Ok(Vec::new()) } else { self.bases(&self.names.volume(id).name).await }
+    }
+
+    /// Bytes of a volume that are not its user's.
+    pub(super) async fn used_by_bases(&self, id: VolumeId) -> Result<u64, Error> {
+        Ok(self.bases_of(id).await?.iter().filter(|base| names::is_hidden(&base.name)).map(|base| base.used).sum())
+    }
+
+    pub(super) async fn compare_with_base(
+        &self,
+        (id, snapshot): (VolumeId, SnapshotId),
+        view: &TreeView,
+        series: VolumeId,
+    ) -> Result<Option<ChangedBlocks>, Error> {
+        let Some((object, size)) = self.disk_object(view).await? else { return Ok(None) };
+        let taken = self.find_snapshot(id, snapshot).await?;
+        let part = if view.device().is_some() { Part::Disk } else { Part::Volume };
+        let point = part.of(&taken.name());
+        let to = self.zfs_guid(&point).await?;
+        let bases = self.bases(&taken.dataset).await?.into_iter();
+        let base = bases.filter(|base| base.series == Some(series) && base.at < taken.at).max_by_key(|base| base.at);
+        let compare = async {
+            let Some(base) = base.map(|base| part.of(&base.name)) else { return Ok(None) };
+            let from = self.zfs_guid(&base).await?;
+            let touched = self.touched((&base, &point), Increment { from, to, object }).await?;
+            // The map of the base matches only if its disk was the same object, and had the same size.
+            Ok::<_, Error>(Some(([from, object, size], touched)))
+        };
+        let since = compare.await.unwrap_or_else(|error| {
+            tracing::warn!(volume = %id, error = chain(&error), "cannot tell what has changed; reading the whole disk");
+            None
+        });
+        Ok(Some(ChangedBlocks::new([to, object, size], since)))
+    }
+
+    /// The object number and the size of the disk in a view.
+    async fn disk_object(&self, view: &TreeView) -> Result<Option<(u64, u64)>, Error> {
+        let (device, file) = (view.device().map(Path::to_owned), view.volume().join(disk::DISK));
+        let look = move || match device {
+            Some(device) => disk::length(&device).map(|size| Some((ZVOL_OBJECT, size))),
+            None => match file.symlink_metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                found => found.map(|found| found.is_file().then(|| (found.ino(), found.len()))),
+            },
+        };
+        spawn_blocking("look for disk", look).await?.map_err(|error| self.io("look for disk", error))
+    }
+
+    /// The number by which ZFS knows the state of a snapshot.
+    async fn zfs_guid(&self, snapshot: &str) -> Result<u64, Error> {
+        let found = self.zfs.get(snapshot, &["guid"]).await?.and_then(|found| found.bytes("guid"));
+        found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
+    }
+
+    async fn touched(&self, (base, point): (&str, &str), increment: Increment) -> Result<Touched, Error> {
+        let failed = |error| self.zfs.failed("list changes", error);
+        let mut running = self.zfs.runner.stream(argv::send_plain(base, point)).await.map_err(failed)?;
+        let touched = match running.stdout.take() {
+            Some(pipe) => increment.read(pipe).await,
+            None => Err(io::ErrorKind::BrokenPipe.into()),
+        };
+        match (touched, running.wait().await) {
+            // A stream that is refused makes the command fail, too: report the cause.
+            (Err(error), _) if error.kind() == io::ErrorKind::InvalidData => Err(self.io("list changes", error)),
+            (touched, ended) => ended.map_err(failed).and(touched.map_err(|error| self.io("list changes", error))),
+        }
+    }
+
+    pub(super) async fn replace_base(&self, taken: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
+        let (name, mut lacks_bases) = (taken.name(), self.lacks_bases.lock().await);
+        *lacks_bases = false;
+        self.zfs.run("keep base", argv::set(&name, (BASE, &series.to_string()))).await?;
+        drop(lacks_bases);
+        for base in self.bases(&taken.dataset).await? {
+            if base.series == Some(series) && base.name != name {
+                self.release_base(&base).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn release_other_bases(&self, except: &BTreeSet<(VolumeId, VolumeId)>) -> Result<(), Error> {
+        let mut lacks_bases = self.lacks_bases.lock().await;
+        if *lacks_bases {
+            return Ok(());
+        }
+        let is_wanted = |base: &Base| {
+            let dataset = base.name.split('@').next();
+            let volume: Option<VolumeId> = dataset.and_then(|dataset| dataset.rsplit('/').next()?.parse().ok());
+            volume.zip(base.series).is_some_and(|key| except.contains(&key))
+        };
+        let all = self.bases(&self.names.directory("instances")).await?;
+        for base in all.iter().filter(|base| !is_wanted(base)) {
+            self.release_base(base).await?;
+        }
+        *lacks_bases = !all.iter().any(is_wanted);
+        Ok(())
+    }
+
+    pub(super) async fn release_bases_if_full(&self, Space { total, used }: Space) {
+        if total - used < total / SCARCE
+            && let Err(error) = self.release_other_bases(&BTreeSet::new()).await
+        {
+            tracing::warn!(pool = self.zfs.place, %error, "cannot release the bases of backups");
+        }
+    }
+
+    /// Releases the bases of a volume that gets other content. One that stays takes space, but blocks nothing.
+    pub(super) async fn release_bases_of(&self, id: VolumeId) {
+        let release = async {
+            for base in self.bases_of(id).await? {
+                self.release_base(&base).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = release.await {
+            tracing::warn!(volume = %id, %error, "cannot release the bases of backups");
+        }
+    }
+
+    async fn release_base(&self, base: &Base) -> Result<(), Error> {
+        if names::is_hidden(&base.name) && self.destroy_unless_cloned(&base.name).await? {
+            return Ok(());
+        }
+        match self.zfs.try_run(argv::inherit(&base.name, BASE)).await {
+            Err(error) if !is_missing(&error) => Err(self.zfs.failed("release base", error)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds the changed parts of one object in the output of `zfs send -i`.
+//!
+//! The stream consists of records of one size (`dmu_replay_record_t`) in the byte order of the host, some followed by data.
+//! A change that is overlooked makes a backup wrong, so anything that a stream without options does not have is an error.
+
+use std::io;
+
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+
+use crate::delta::Touched;
+
+const RECORD: usize = 312;
+const MAGIC: u64 = 0x2_f5ba_cbac;
+/// The version of a stream of one snapshot.
+const SINGLE: u64 = 1;
+/// Features that only concern attributes: spill blocks and large dnodes. They follow the two bits of the version.
+const FEATURES: u64 = ((1 << 2) | (1 << 23)) << 2;
+/// Flags that say that a stream is complete: it has all records of freed ranges, and marks spill blocks.
+const FLAGS: u32 = (1 << 2) | (1 << 3);
+
+/// Kinds of records.
+const BEGIN: u32 = 0;
+const OBJECT: u32 = 1;
+const FREE_OBJECTS: u32 = 2;
+const WRITE: u32 = 3;
+const FREE: u32 = 4;
+const END: u32 = 5;
+const SPILL: u32 = 7;
+
+struct Record([u8; RECORD]);
+
+impl Record {
+    fn u32(&self, at: usize) -> u32 {
+        u32::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
+    }
+
+    fn u64(&self, at: usize) -> u64 {
+        u64::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
+    }
+}
+
+/// The expected stream: the GUIDs of its two snapshots, and the object of interest.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Increment {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) object: u64,
+}
+
+impl Increment {
+    /// Reads a stream to its end.
+    pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<Touched> {
+        let mut input = BufReader::with_capacity(256 << 10, input);
+        let (mut record, mut touched) = (Record([0; RECORD]), Touched::default());
+        input.read_exact(&mut record.0).await?;
+        self.begin(&record)?;
+        while record.u32(0) != END {
+            input.read_exact(&mut record.0).await?;
+            let data = self.apply(&record, &mut touched)?;
+            // If the data ends early, the next record is missing.
+            tokio::io::copy_buf(&mut (&mut input).take(data), &mut tokio::io::sink()).await?;
+        }
+        if input.fill_buf().await?.is_empty() { Ok(touched) } else { Err(refused("continues after its end")) }
+    }
+
+    fn begin(self, record: &Record) -> io::Result<()> {
+        let (version, flags) = (record.u64(16), record.u32(36));
+        if (record.u32(0), record.u32(4), record.u64(8)) != (BEGIN, 0, MAGIC) {
+            Err(refused("has an unknown header"))
+        } else if version & !FEATURES != SINGLE || flags & !FLAGS != 0 {
+            Err(refused(&format!("has unknown features ({version:#x}) or flags ({flags:#x})")))
+        } else if (record.u64(40), record.u64(48)) == (self.to, self.from) {
+            Ok(())
+        } else {
+            Err(refused("is of other snapshots"))
+        }
+    }
+
+    /// Notes what a record changes, and returns the length of the data after it.
+    fn apply(self, record: &Record, touched: &mut Touched) -> io::Result<u64> {
+        let (kind, object) = (record.u32(0), record.u64(8));
+        // Each record repeats the GUID of the snapshot, which proves that the lengths before it were right.
+        let (guid_at, data) = match kind {
+            OBJECT => (40, u64::from(record.u32(28)).next_multiple_of(8)),
+            FREE_OBJECTS if (object..object.saturating_add(record.u64(16))).contains(&self.object) => {
+                return Err(refused("removes the disk"));
+            }
+            FREE_OBJECTS => (24, 0),
+            // Byte 50 names a compression.
+            WRITE if record.0[50] == 0 => (40, record.u64(32)),
+            FREE => (32, 0),
+            END => (40, 0),
+            SPILL => (24, record.u64(16)),
+            _ => return Err(refused(&format!("has an unknown record of type {kind}"))),
+        };
+        if record.u64(guid_at) != self.to {
+            return Err(refused("has a record of another snapshot"));
+        }
+        match kind {
+            WRITE if object == self.object => touched.written.add(record.u64(24), data),
+            FREE if object == self.object => touched.freed.add(record.u64(16), record.u64(24)),
+            _ => {}
+        }
+        Ok(data)
+    }
+}
+
+fn refused(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INCREMENT: Increment = Increment { from: 77, to: 88, object: 1 };
+    const MIB: u64 = 1 << 20;
+
+    fn record(kind: u32, fields: &[u64], data: usize) -> Vec<u8> {
+        let mut record = [kind, 0].map(u32::to_ne_bytes).concat();
+        record.extend(fields.iter().flat_map(|field| field.to_ne_bytes()));
+        record.resize(RECORD + data, 0);
+        record
+    }
+
+    /// Two fields of 32 bits.
+    fn pair(first: u32, second: u32) -> u64 {
+        u64::from_ne_bytes([first, second].map(u32::to_ne_bytes).concat().try_into().unwrap())
+    }
+
+    /// A stream of a zvol, in the layout of OpenZFS's `zfs_ioctl.h`.
+    fn records() -> Vec<Vec<u8>> {
+        vec![
+            record(BEGIN, &[MAGIC, 0x11, 0, pair(3, 0xc), 88, 77], 0),
+            record(FREE_OBJECTS, &[0, 1, 88], 0),
+            record(OBJECT, &[1, pair(23, 0), pair(16384, 3), 0, 88], 8),
+            record(FREE, &[1, 8 * MIB, u64::MAX, 88], 0),
+            record(FREE, &[2, 512, u64::MAX, 88], 0),
+            record(WRITE, &[1, pair(23, 0), MIB, 512, 88], 512),
+            record(WRITE, &[2, pair(24, 0), 0, 512, 88], 512),
+            record(SPILL, &[2, 512, 88], 512),
+            record(END, &[0, 0, 0, 0, 88], 0),
+        ]
+    }
+
+    #[tokio::test]
+    async fn writes_and_holes_of_the_disk_are_found() {
+        let mut expected = Touched::default();
+        expected.written.add(MIB, 512);
+        expected.freed.add(8 * MIB, u64::MAX);
+        assert_eq!(INCREMENT.read(records().concat().as_slice()).await.unwrap(), expected);
+    }
+
+    #[tokio::test]
+    async fn anything_unknown_is_refused() {
+        for (what, number, at, value) in [
+            ("magic", 0, 8, 1),
+            ("header with data", 0, 4, 8),
+            ("deduplication", 0, 16, 0x15),
+            ("clone", 0, 36, 0xd),
+            ("other snapshot", 0, 40, 1),
+            ("other base", 0, 48, 1),
+            ("removed disk", 1, 16, 2),
+            ("wrong length", 2, 28, 9),
+            ("reference", 3, 0, 6),
+            ("embedded data", 3, 0, 8),
+            ("redaction", 3, 0, 10),
+            ("compression", 5, 50, 15),
+        ] {
+            let mut records = records();
+            records[number][at] = value;
+            assert!(INCREMENT.read(records.concat().as_slice()).await.is_err(), "{what}");
+        }
+        let whole = records().concat();
+        for length in (0..whole.len()).step_by(8) {
+            assert!(INCREMENT.read(&whole[..length]).await.is_err(), "cut at {length}");
+        }
+        assert!(INCREMENT.read(whole.repeat(2).as_slice()).await.is_err());
+    }
+}
