@@ -28,7 +28,6 @@
 
 pub mod btrfs;
 mod build;
-pub mod confined;
 pub mod copy;
 mod dir;
 pub mod disk;
@@ -55,6 +54,7 @@ mod zpool;
 pub mod fake;
 pub mod testing;
 
+pub use basalt_confined as confined;
 pub use build::{Build, Built};
 pub use disk::disk_of;
 pub use error::{Error, ErrorKind};

@@ -55,7 +55,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(super) fn open(fd: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn open(fd: OwnedFd) -> io::Result<Self> {
         let stat = fs::fstat(&fd)?;
         let kind = match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile => NodeKind::File,
@@ -159,13 +159,13 @@ impl Node {
     }
 
     /// Removes its ACLs, such as those that a new entry has inherited.
-    pub(crate) fn remove_acls(&self) -> io::Result<()> {
+    pub fn remove_acls(&self) -> io::Result<()> {
         let mut acls = self.xattrs()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
         acls.try_for_each(|name| self.remove_xattr(name))
     }
 
     /// Clears the immutable and append-only flags of a file or directory. Other kinds are not opened, as that has effects.
-    pub(crate) fn unprotect(&self) -> io::Result<()> {
+    pub fn unprotect(&self) -> io::Result<()> {
         if !matches!(self.attributes.kind, NodeKind::File | NodeKind::Dir) {
             return Ok(());
         }
@@ -179,20 +179,20 @@ impl Node {
     }
 
     /// Makes a change to this entry. If that is not permitted, clears its flags and tries again.
-    pub(crate) fn force<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub fn force<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match change() {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => self.unprotect().and_then(|()| change()),
             other => other,
         }
     }
 
-    pub(super) fn fd(&self) -> BorrowedFd<'_> {
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }
 
     /// Path of the descriptor in `/proc`. The kernel resolves it to exactly this entry, even if that is a symbolic
     /// link.
-    pub(super) fn proc_path(&self) -> String {
+    pub(crate) fn proc_path(&self) -> String {
         format!("/proc/self/fd/{}", self.fd.as_raw_fd())
     }
 }

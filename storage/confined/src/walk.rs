@@ -54,7 +54,7 @@ impl Tree {
 
     /// Walks the directory `top`, with paths relative to it. Depth counts from the root, so this accepts the same trees as
     /// a walk of the whole.
-    pub(crate) fn walk_below<E: From<io::Error>>(
+    pub fn walk_below<E: From<io::Error>>(
         &self,
         top: &Path,
         visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,

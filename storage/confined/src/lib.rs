@@ -71,7 +71,7 @@ impl Tree {
 
     /// Makes removals clear the immutable and append-only flags that a privileged guest can set. This is not the default:
     /// elsewhere, such as in a backup repository, the flags are an administrator's protection.
-    pub(crate) fn forced(self) -> Self {
+    pub fn forced(self) -> Self {
         Tree { forced: true, ..self }
     }
 
@@ -214,7 +214,7 @@ impl Tree {
     }
 
     /// The root as a regular descriptor, for operations that `O_PATH` ones do not support.
-    pub(crate) fn reopen(&self) -> io::Result<OwnedFd> {
+    pub fn reopen(&self) -> io::Result<OwnedFd> {
         self.resolve(Path::new(""), OFlags::DIRECTORY)
     }
 
