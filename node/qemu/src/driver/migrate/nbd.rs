@@ -51,7 +51,7 @@ async fn forward(from: &mut (impl AsyncBufRead + Unpin), to: &mut (impl AsyncWri
             OPTION => (16, 12),
             REQUEST => (28, 24),
             EXTENDED_REQUEST => (32, 24),
-            // In a later format, headers cannot be told from data.
+            // In a later format, headers cannot be distinguished from data.
             _ => return copy_buf(&mut magic.chain(from), to).await.map(drop),
         };
         let mut header = magic.to_vec();
