@@ -28,6 +28,7 @@
 
 pub mod btrfs;
 mod build;
+mod changed_blocks;
 pub mod copy;
 mod dir;
 pub mod disk;
@@ -56,6 +57,7 @@ pub mod testing;
 
 pub use basalt_confined as confined;
 pub use build::{Build, Built};
+pub use changed_blocks::ChangedBlocks;
 pub use disk::disk_of;
 pub use error::{Error, ErrorKind};
 pub use filesystem::idmap_mounts;

@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::delta::ChangedBlocks;
+use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
 use crate::volume::raised_size;
 use crate::{

@@ -9,7 +9,7 @@ use basalt_model::{Epoch, Fingerprint, InstanceId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::delta::ChangedBlocks;
+use crate::changed_blocks::ChangedBlocks;
 use crate::shift::IdMap;
 
 /// The directory in a volume that becomes `/`.

@@ -1,9 +1,10 @@
-//! Backups of a disk in a Btrfs pool read only what has changed.
+//! Backups of a disk in a Btrfs or ZFS pool read only what has changed.
 
 #![allow(clippy::unwrap_used)] // fails by panicking
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,9 +13,11 @@ use basalt_backup::repository::{Key, Repository, Source};
 use basalt_backup::store::dir::Directory;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId, Timestamp, VolumeId};
-use basalt_runtime::HostRunner;
+use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::delta::State;
-use basalt_storage::{Built, Content, NewVolume, Point, Progress, StorageHost, Store, disk_of, open_pool, remove_pool};
+use basalt_storage::{
+    Accounting, Built, Content, NewVolume, Origin, Point, Progress, StorageHost, Store, disk_of, open_pool, remove_pool,
+};
 use rustix::fs::{FallocateFlags, copy_file_range, fallocate};
 use uuid::Uuid;
 
@@ -43,21 +46,26 @@ async fn path(store: &Store, volume: VolumeId) -> PathBuf {
     disk_of(&store.snapshots.view(volume, Point::Now).await.unwrap()).unwrap().unwrap()
 }
 
-/// Makes a backup, checks that it restores the disk, and returns how many bytes it has read.
-async fn back_up(store: &Store, repository: &Repository, series: VolumeId, at: u64) -> u64 {
+/// Makes a backup, checks that it restores the disk in pool `other`, and returns how many bytes it has read.
+async fn back_up((store, other): (&Store, &Store), repository: &Repository, series: VolumeId, at: u64) -> u64 {
     let (id, progress) = (SnapshotId(Uuid::new_v4()), Progress::new());
     store.snapshots.take(series, id).await.unwrap();
-    let state = State { view: store.snapshots.view(series, Point::Snapshot(id)).await.unwrap().into(), live: false };
-    let source = Source { series, guid: id.into(), at: Timestamp(at), state, subject: ().into() };
+    let view = store.snapshots.view(series, Point::Snapshot(id)).await.unwrap();
     let before = bytes_read();
+    let changed = store.snapshots.changed_blocks((series, id), &view, series).await.unwrap();
+    let state = State { view: view.with_changed_blocks(changed).into(), live: false };
+    let source = Source { series, guid: id.into(), at: Timestamp(at), state, subject: ().into() };
     repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
     let read = bytes_read() - before;
+    drop(source);
+    store.snapshots.keep_base((series, id), series).await.unwrap();
     store.snapshots.remove(series, id).await.unwrap();
-    let copy = new_disk();
-    repository.restore((series, id.into()), (store, &copy), true, &progress).await.unwrap();
-    let content = async |volume| std::fs::read(path(store, volume).await).unwrap();
-    assert!(content(copy.id).await == content(series).await, "backup {at} differs");
-    store.volumes.destroy(copy.id).await.unwrap();
+    let size = File::open(path(store, series).await).unwrap().seek(SeekFrom::End(0)).unwrap();
+    let copy = NewVolume { size: Some(size), ..new_disk() };
+    repository.restore((series, id.into()), (other, &copy), true, &progress).await.unwrap();
+    let content = async |store: &Store, volume| std::fs::read(path(store, volume).await).unwrap();
+    assert!(content(other, copy.id).await == content(store, series).await, "backup {at} differs");
+    other.volumes.destroy(copy.id).await.unwrap();
     read
 }
 
@@ -94,11 +102,11 @@ async fn only_changed_blocks_are_read() {
         for (number, at) in (1..).zip((0..SIZE).step_by(1 << 20)) {
             disk.write_all_at(&vec![number; 1 << 20], at).unwrap();
         }
-        let read = back_up(&store, &repository, volume.id, 0).await;
+        let read = back_up((&store, &store), &repository, volume.id, 0).await;
         assert!((SIZE..SIZE * 3 / 2).contains(&read), "{options}: the full backup has read {read} bytes");
         for (at, change) in (1..).zip(changes) {
             change(&disk);
-            let read = back_up(&store, &repository, volume.id, at).await;
+            let read = back_up((&store, &store), &repository, volume.id, at).await;
             assert!(expected.contains(&read), "{options}: backup {at} has read {read} bytes");
         }
         drop(disk);
@@ -106,4 +114,65 @@ async fn only_changed_blocks_are_read() {
         drop(store);
         remove_pool(&host, &name, PoolKind::Btrfs, &config).await.unwrap();
     }
+}
+
+const ZFS_SIZE: u64 = 32 * MIB;
+const PIECE: u64 = 256 << 10;
+
+/// Writes two ranges and frees a third. Returns the pieces that they are in.
+fn scatter(disk: &File, seed: &mut u64) -> BTreeSet<u64> {
+    let mut below = |limit: u64| {
+        *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (*seed >> 33) % limit
+    };
+    let mut pieces = BTreeSet::new();
+    // zfs-fuse cannot punch holes, but a compressed dataset stores zeros as one.
+    for (byte, length) in [(1 + below(255), 1 + below(4096)), (1 + below(255), 1 + below(PIECE)), (0, PIECE)] {
+        let at = below(ZFS_SIZE - PIECE);
+        disk.write_all_at(&vec![u8::try_from(byte).unwrap(); usize::try_from(length).unwrap()], at).unwrap();
+        pieces.extend(at / PIECE..(at + length).div_ceil(PIECE));
+    }
+    pieces
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_changed_blocks_are_read_on_zfs() {
+    basalt_facility::require!(basalt_facility::zfs::missing());
+    if basalt_facility::zfs::ran_isolated() {
+        return;
+    }
+    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (host, name) = (StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap(), PoolName::new("tank").unwrap());
+    let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
+    let store = open_pool(&host, &name, PoolKind::Zfs, &config).await.unwrap();
+    let plain = open_pool(&host, &PoolName::new("plain").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
+    let compress = Invocation::new("zfs").args(["set", "compression=on", &format!("basalt-{}-{name}", host.member)]);
+    HostRunner.run(compress).await.unwrap();
+    let key = Key::parse(&"a".repeat(64)).unwrap();
+    let repository = Repository::begin(Arc::new(Directory::new(target.path())), key).await.unwrap();
+    let volume = NewVolume { size: Some(ZFS_SIZE), ..new_disk() };
+    store.volumes.ensure(&volume, Origin::Empty).await.unwrap();
+    let (id, taken, mut seed) = (volume.id, SnapshotId(Uuid::new_v4()), 35);
+    let open = async || File::options().write(true).open(path(&store, id).await).unwrap();
+    open().await.write_all_at(&vec![7; 32 << 20], 0).unwrap();
+    let mut ever = BTreeSet::new();
+    for (at, step) in (0..).zip(["first", "write", "snapshot", "grow", "write", "restore", "write"]) {
+        match step {
+            "snapshot" => store.snapshots.take(id, taken).await.unwrap(),
+            "grow" => store.volumes.resize(id, Some(ZFS_SIZE + 4 * MIB), Accounting::default()).await.unwrap(),
+            "restore" => drop(store.snapshots.restore(id, taken).await.unwrap()),
+            _ => {}
+        }
+        let changed = scatter(&open().await, &mut seed);
+        ever.extend(changed.iter().copied().filter(|_| step != "first"));
+        let read = back_up((&store, &plain), &repository, id, at).await;
+        // Changes pass through `zfs send`, and are read for their checksums. Those since the base backup are read again.
+        // ZFS also reports earlier holes near a change, and each of them is in two pieces.
+        let few = (u64::try_from(2 * changed.len() + ever.len()).unwrap() + 2 * at + 2) * PIECE;
+        let expected = if matches!(step, "write" | "snapshot") { 0..few } else { ZFS_SIZE - 4 * MIB..2 * ZFS_SIZE };
+        assert!(expected.contains(&read), "backup {at} ({step}) has read {read} bytes");
+    }
+    store.volumes.destroy(id).await.unwrap();
+    drop(store);
+    remove_pool(&host, &name, PoolKind::Zfs, &config).await.unwrap();
 }

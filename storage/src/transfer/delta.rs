@@ -21,7 +21,6 @@
 //!
 //! **If nothing differs**, nothing is written: the receiver then need not copy anything either.
 
-mod changed_blocks;
 mod compare;
 mod content;
 mod describe;
@@ -40,8 +39,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{block, unpack};
 use crate::{Attached, Error, Progress, TreeView, disk};
-pub use changed_blocks::ChangedBlocks;
-pub(crate) use changed_blocks::Touched;
 use describe::{Next, Options};
 pub use estimate::Baseline;
 use kept::Kept;

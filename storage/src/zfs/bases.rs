@@ -21,7 +21,7 @@ use super::increment::Increment;
 use super::names::{self, BASE};
 use super::run::is_missing;
 use super::{ZfsStore, argv};
-use crate::delta::{ChangedBlocks, Touched};
+use crate::changed_blocks::{ChangedBlocks, Touched};
 use crate::{Error, Space, TreeView, disk};
 
 /// The object that holds the data of a zvol. That of a file is its inode number.

@@ -7,7 +7,7 @@ use std::io;
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
-use crate::delta::Touched;
+use crate::changed_blocks::Touched;
 
 const RECORD: usize = 312;
 const MAGIC: u64 = 0x2_f5ba_cbac;

@@ -14,7 +14,7 @@ use super::names::{self, Dataset, EPOCH, INSTANCE, OWNER, READY};
 use super::quotas::{LIMITS, Quotas, RESERVED};
 use super::run::is_missing;
 use super::{ZfsStore, argv, parse};
-use crate::delta::ChangedBlocks;
+use crate::changed_blocks::ChangedBlocks;
 use crate::shift::{self, IdMap};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem};
 

@@ -8,8 +8,7 @@ use basalt_model::keys::instance::BACKUPS_TARGET;
 use basalt_model::volume::Content;
 use basalt_model::{NodeId, SnapshotId, StateView, VolumeId};
 use basalt_runtime::chain;
-use basalt_storage::delta::ChangedBlocks;
-use basalt_storage::{Store, TreeView};
+use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
 use super::{Key, PAUSE, PendingBackup, Sender};

@@ -7,13 +7,12 @@ use std::os::unix::fs::FileExt;
 use ring::digest::{SHA256, digest};
 
 use super::known::{Description, Sum};
+pub(super) use crate::changed_blocks::PIECE;
 use crate::copy::next_data;
 use crate::sparse::{PAGE, is_zero, runs};
 use crate::transfer::block::Writer;
 use crate::transfer::record::Run;
 
-/// Files are compared, sent and described in pieces of this size.
-pub(super) const PIECE: usize = 256 << 10;
 /// Number of equal bytes after which progress is reported to the receiver.
 const STRIDE: u64 = 16 << 20;
 

@@ -12,10 +12,10 @@ use std::path::Path;
 
 use basalt_btrfs::extents::Extents;
 
-use super::ChangedBlocks;
 use super::content::{PIECE, sum};
 use super::known::Sum;
 use crate::TreeView;
+use crate::changed_blocks::ChangedBlocks;
 use crate::transfer::block::{Reader, Writer};
 use crate::transfer::record::number;
 

@@ -2,14 +2,19 @@
 
 use std::ops::Range;
 
-use super::content::{PIECE, sum};
-use super::known::Sum;
+use sha2::{Digest, Sha256};
+
+/// Files are compared, sent and described in pieces of this size.
+pub(crate) const PIECE: usize = 256 << 10;
+
+/// A hash that names the state of a disk.
+type Name = [u8; 16];
 
 /// Identifies the disk of a snapshot, and says how it differs from that of an earlier one, if that is known.
 #[derive(Debug)]
 pub struct ChangedBlocks {
-    pub(super) state: Sum,
-    since: Option<(Sum, Touched)>,
+    pub(crate) state: Name,
+    since: Option<(Name, Touched)>,
 }
 
 /// The parts of a disk that may have changed.
@@ -23,7 +28,10 @@ pub(crate) struct Touched {
 impl ChangedBlocks {
     /// States are named by numbers that are equal only for disks with equal size and content.
     pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], Touched)>) -> Self {
-        let name = |state: [u64; 3]| sum(state.map(u64::to_le_bytes).as_flattened());
+        let name = |state: [u64; 3]| -> Name {
+            let digest = Sha256::digest(state.map(u64::to_le_bytes).as_flattened());
+            std::array::from_fn(|at| digest[at])
+        };
         let since = since.map(|(base, Touched { written, freed })| {
             (name(base), Touched { written: written.sorted(), freed: freed.sorted() })
         });
@@ -31,7 +39,7 @@ impl ChangedBlocks {
     }
 
     /// Whether the piece at this offset still has the content that it had in state `former`.
-    pub(super) fn is_unchanged(&self, offset: u64, former: Sum, was_zeros: bool) -> bool {
+    pub(crate) fn is_unchanged(&self, offset: u64, former: Name, was_zeros: bool) -> bool {
         self.since.as_ref().is_some_and(|(base, Touched { written, freed })| {
             *base == former && !written.contains(offset) && (was_zeros || !freed.contains(offset))
         })
@@ -88,6 +96,6 @@ mod tests {
         };
         assert_eq!(unchanged(base.state, false), [1, 4, 5]);
         assert_eq!(unchanged(base.state, true), [0, 1, 4, 5, 6, 8]);
-        assert!(unchanged(Sum::default(), true).is_empty(), "the map of another state proves nothing");
+        assert!(unchanged(Name::default(), true).is_empty(), "the map of another state proves nothing");
     }
 }
