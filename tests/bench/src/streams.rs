@@ -98,7 +98,7 @@ impl Pipe {
             Kind::Dir => format!("mkdir from to && {fill} && mv from/data from/state"),
             // The testbed unmounts what is in its directory. A pool's loop device uses direct I/O too.
             Kind::Btrfs => format!(
-                "for side in from to; do truncate -s 4G $side.img && mkfs.btrfs -q $side.img && mkdir $side && \
+                "for side in from to; do truncate -s 8G $side.img && mkfs.btrfs -q $side.img && mkdir $side && \
                  mount -o loop $side.img $side || exit 1; losetup --direct-io=on $(findmnt -no SOURCE $side); done && \
                  {fill} && btrfs subvolume snapshot -r from from/state"
             ),
