@@ -2,7 +2,8 @@
 //!
 //! Such a file is its index as one line of JSON, and then the names of its states, one in a line.
 
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use basalt_model::backup::Backup;
@@ -52,11 +53,15 @@ pub(crate) struct FakeBackups {
     cluster: LocalCluster,
     /// What was asked for last.
     pub(crate) last: Mutex<Option<Export>>,
+    /// Each open file has a clone.
+    decoders: Arc<()>,
+    /// The most files that were open at the same time.
+    pub(crate) most_open: AtomicUsize,
 }
 
 impl FakeBackups {
     pub(crate) fn new(cluster: LocalCluster) -> Self {
-        FakeBackups { cluster, last: Mutex::default() }
+        FakeBackups { cluster, last: Mutex::default(), decoders: Arc::default(), most_open: AtomicUsize::new(0) }
     }
 }
 
@@ -75,7 +80,8 @@ impl Backups for FakeBackups {
         let bad = |error: &dyn std::fmt::Display| PortError::Invalid(format!("no backup: {error}"));
         rest.read_line(&mut line).await.map_err(|error| bad(&error))?;
         let index = serde_json::from_str(&line).map_err(|error| bad(&error))?;
-        Ok(Box::new(File { index, rest, cluster: self.cluster.clone() }))
+        self.most_open.fetch_max(Arc::strong_count(&self.decoders), Ordering::Relaxed);
+        Ok(Box::new(File { index, rest, cluster: self.cluster.clone(), _decoder: self.decoders.clone() }))
     }
 }
 
@@ -85,6 +91,7 @@ struct File {
     index: Index,
     rest: Rest,
     cluster: LocalCluster,
+    _decoder: Arc<()>,
 }
 
 impl BackupFile for File {
@@ -106,7 +113,7 @@ struct Content {
 #[async_trait]
 impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Content { id, file: File { index, rest, cluster } } = *self;
+        let Content { id, file: File { index, rest, cluster, .. } } = *self;
         let mut lines = rest.lines();
         let states = index.snapshots.iter().map(|name| Some(name.as_str()));
         for state in states.chain([Some(""), None]) {

@@ -1,5 +1,7 @@
 //! Backups of instances and storage volumes, and files that become instances and volumes.
 
+use std::sync::atomic::Ordering;
+
 use axum::body::Body;
 use basalt_model::backup::Options;
 use basalt_model::image::Compression;
@@ -228,6 +230,37 @@ async fn a_file_becomes_an_instance() {
     client.done(made).await;
     assert_eq!(client.get("/1.0/instances/c3").await.ok()["profiles"], json!(["default"]));
     import(&[("x-incus-name", "c4"), ("x-incus-pool", "tank")], foreign).await.error(404);
+}
+
+#[tokio::test]
+async fn files_that_are_imported_together_are_open_one_at_a_time() {
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create("c1", false).await;
+    client.post("/1.0/storage-pools", json!({"name": "plain", "driver": "dir"})).await.ok();
+    client.post(VOLUMES, json!({"name": "data", "config": {"size": "1GiB"}})).await.ok();
+    let export = async |url: &str| download(client, &format!("{url}/{}", back_up(client, url, json!({})).await)).await;
+    let (instance, volume) = (export(INSTANCE).await, export(VOLUME).await);
+    let listed = ["a", "b"].map(|name| json!({"id": name, "pool": "default", "name": name}));
+    let instance = with(&instance, |index| index["volumes"] = json!(listed));
+    let import = async |padding: usize| {
+        let volume = |id: &str| {
+            with(&volume, |index| (index["backup_id"], index["backend"]) = (json!(id), json!("x".repeat(padding))))
+        };
+        // The rest of each file is its last line, which is empty.
+        let heads = [instance.clone(), volume("a"), volume("b")].map(|file| file[..file.len() - 1].to_vec());
+        let lengths: Vec<String> = heads.iter().map(|head| format!("{}:1", head.len())).collect();
+        let (url, body) =
+            (format!("/1.0/instances?files={}", lengths.join(",")), [&heads.concat()[..], b"\n\n\n"].concat());
+        upload(client, &url, &[("x-incus-name", "c2"), ("x-incus-pool", "plain")], Body::from(body)).await
+    };
+    assert!(import(16 << 20).await.error(400).contains("indexes are too large"));
+    let made = import(0).await;
+    let warnings = format!("{:?}", made.headers.get_all("warning").iter().collect::<Vec<_>>());
+    assert!(warnings.contains("size of storage volume c2-b is not enforced"), "{warnings}");
+    client.done(made).await;
+    assert_eq!(world.state().volumes.len(), 3);
+    assert_eq!(world.nodes[0].backups.most_open.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]

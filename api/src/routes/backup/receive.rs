@@ -23,7 +23,7 @@ use crate::call::HttpCall;
 use crate::error::Error;
 
 /// Pieces of the body that wait for their reader.
-pub(super) const DEPTH: usize = 8;
+const DEPTH: usize = 8;
 
 /// The index is at the beginning of the file.
 pub(super) const INDEX_DEADLINE: Duration = Duration::from_secs(60);

@@ -4,26 +4,35 @@
 //!  head of the instance | head of each volume | rest of each volume | rest of the instance
 //! ```
 //! A head contains the index, so everything is checked before any data is stored. The rests are in the order of the restore,
-//! so no file has to be kept on the server.
+//! so no file has to be kept on the server. A decoder may take hundreds of megabytes, so only one file is open at a time: each
+//! is closed after its index, and opened again for its restore.
 
 use std::io::{self, Cursor};
+use std::sync::Arc;
 
-use basalt_port::backups::BackupFile;
+use async_trait::async_trait;
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Backups, Growth};
+use basalt_port::volumes::IncomingVolume;
 use basalt_service::outcome::Outcome;
+use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use super::receive::{DEPTH, INDEX_DEADLINE, whole};
+use super::receive::{INDEX_DEADLINE, whole};
 use crate::body::discard;
 use crate::call::HttpCall;
 use crate::error::Error;
 
-/// Each file has a decoder, and its head is kept in memory.
+/// The head and the index of each file are kept in memory.
 const MAX_FILES: usize = 64;
 const MAX_HEADS: u64 = 128 << 20;
+/// Total size of the unpacked indexes, as JSON.
+const MAX_INDEXES: usize = 32 << 20;
 
 const PIECE: usize = 256 << 10;
 
@@ -42,10 +51,14 @@ pub(crate) fn lengths(text: &str) -> Result<Vec<(u64, u64)>, Error> {
     let all: Option<Vec<_>> = text.split(',').map(pair).collect();
     let all = all.ok_or_else(|| Error::invalid("files", "must be a list of HEAD:REST, in bytes"))?;
     if all.len() > MAX_FILES || all.iter().fold(0, |sum, (head, _)| head.saturating_add(sum)) > MAX_HEADS {
-        let why = format!("are more than {MAX_FILES}, or their indexes are too large: import each file separately");
-        return Err(Error::invalid("files", why));
+        return Err(too_large());
     }
     Ok(all)
+}
+
+fn too_large() -> Error {
+    let why = format!("are more than {MAX_FILES}, or their indexes are too large: import each file separately");
+    Error::invalid("files", why)
 }
 
 /// Reads the index of each file, and calls `work` with the files. The body is read on until that has returned.
@@ -56,10 +69,14 @@ where
     let mut body = call.request.take()?.into_body().into_data_stream();
     let answer = async {
         let mut body = StreamReader::new((&mut body).map_err(io::Error::other));
-        let (mut files, mut rests) = (Vec::new(), Vec::new());
+        let (mut files, mut rests, mut indexes) = (Vec::new(), Vec::new(), 0);
         for &length in lengths {
             let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, length)).await;
             let (file, rest) = opened.map_err(|_| Error::Timeout)??;
+            indexes += serde_json::to_vec(file.index()).map_or(0, |text| text.len());
+            if indexes > MAX_INDEXES {
+                return Err(too_large());
+            }
             files.push(file);
             rests.push(rest);
         }
@@ -86,9 +103,44 @@ async fn open(
     if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
         return Err(Error::invalid("body", "ended early"));
     }
-    let (pieces, arriving) = mpsc::channel(DEPTH);
-    let file = Cursor::new(bytes).chain(StreamReader::new(whole(arriving)).take(rest));
-    Ok((call.ports.backups.open(Box::new(file)).await?, (rest, pieces)))
+    let (head, backups) = (Bytes::from(bytes), call.ports.backups.clone());
+    let index = backups.open(Box::new(Cursor::new(head.clone()))).await?.index().clone();
+    let (pieces, arriving) = mpsc::channel(1);
+    let input = Box::new(Cursor::new(head).chain(StreamReader::new(whole(arriving)).take(rest)));
+    Ok((Box::new(Closed { index, backups, input }), (rest, pieces)))
+}
+
+/// A file that waits for its turn, without a decoder.
+struct Closed {
+    index: Index,
+    backups: Arc<dyn Backups>,
+    input: Box<dyn AsyncRead + Send + Unpin>,
+}
+
+impl BackupFile for Closed {
+    fn index(&self) -> &Index {
+        &self.index
+    }
+
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
+        Box::new(Content { file: *self, id, snapshots, growth })
+    }
+}
+
+/// Opens its file when it is delivered.
+struct Content {
+    file: Closed,
+    id: VolumeId,
+    snapshots: Vec<SnapshotId>,
+    growth: Growth,
+}
+
+#[async_trait]
+impl IncomingVolume for Content {
+    async fn deliver(self: Box<Self>) -> Result<(), PortError> {
+        let Content { file, id, snapshots, growth } = *self;
+        file.backups.open(file.input).await?.restore(id, snapshots, growth).deliver().await
+    }
 }
 
 /// Passes each rest on to its file. If the body ends early, the readers learn that from their closed channels.

@@ -27,6 +27,7 @@ use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::Error;
 use crate::operation::Handle;
+use crate::volume::edit;
 use crate::volume::import::record;
 use crate::{instance_resource, volume_resource, wait};
 
@@ -90,7 +91,7 @@ impl NewVolumes {
         let pool = super::pool(&call.view, &wanted.project, &wanted.pool, file.index())?;
         let name = self.free_name(wanted, &pool, &saved.name)?;
         let (volume, snapshots, left_out) = record(call, &call.pool(pool.as_str())?, name.as_str(), file.index())?;
-        self.warnings.extend(left_out);
+        self.warnings.extend(left_out.into_iter().chain(edit::unlimited(call, &volume)));
         if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
             self.warnings.push(format!("storage volume {}/{} is restored as {pool}/{name}", saved.pool, saved.name));
         }
