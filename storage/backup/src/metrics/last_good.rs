@@ -1,6 +1,6 @@
 //! Reads from the targets when the last good backup of each volume was made. Only a target knows which are damaged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use basalt_storage::Error;
 use tokio::time::Instant;
 
 use super::BackupMetrics;
+use crate::repository::Repository;
 use crate::targets::BackupTargets;
 
 /// Time after which a series is read again: restores and other clusters find damage without a trial.
 const PERIOD: Duration = Duration::from_secs(3600);
-/// The same if the target did not answer, and the longest time between two checks.
+/// The same if it could not be read, and the longest time between two checks.
 const RETRY: Duration = Duration::from_secs(60);
 /// Shortest time between two checks.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -66,28 +67,49 @@ impl BackupMetrics {
             }
         }
         for (target, all) in due {
-            let read = self.read(targets, target, &all).await;
-            if let Err(error) = &read {
-                tracing::debug!(backup_target = %target, error = chain(error), "cannot check for damaged backups");
-            }
-            let until = Instant::now() + if read.is_ok() { PERIOD } else { RETRY };
-            asked.extend(all.into_iter().map(|(key, series)| (key.clone(), (series.clone(), until))));
+            let read = async { self.read(&targets.open(target).await?, &all).await }.await;
+            let read = read.unwrap_or_else(|error| {
+                tracing::debug!(backup_target = %target, error = chain(&error), "cannot check for damaged backups");
+                BTreeSet::new()
+            });
+            let until = |key: &Key| Instant::now() + if read.contains(&key.0) { PERIOD } else { RETRY };
+            asked.extend(all.into_iter().map(|(key, series)| (key.clone(), (series.clone(), until(key)))));
             self.notify(&targets.cluster.view(), me);
         }
     }
 
-    async fn read(
-        &self,
-        targets: &BackupTargets,
-        target: &BackupTargetName,
-        all: &[(&Key, &Series)],
-    ) -> Result<(), Error> {
-        let repository = targets.open(target).await?;
-        let stored = repository.series().await?;
+    /// Returns the volumes whose series could be read.
+    async fn read(&self, repository: &Repository, all: &[(&Key, &Series)]) -> Result<BTreeSet<VolumeId>, Error> {
+        let (stored, mut read) = (repository.series().await?, BTreeSet::new());
         for &(key, series) in all {
-            let at = repository.last_good(series.id, &stored).await?;
-            self.last_good().insert(key.clone(), LastGood { newest: series.newest, at });
+            match repository.last_good(series.id, &stored).await {
+                Ok(at) => {
+                    self.last_good().insert(key.clone(), LastGood { newest: series.newest, at });
+                    read.insert(key.0);
+                }
+                Err(error) => tracing::debug!(series = %series.id, error = chain(&error), "cannot read a series"),
+            }
         }
-        Ok(())
+        Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::repository;
+    use crate::store::dir::Directory;
+
+    #[tokio::test]
+    async fn an_unreadable_series_does_not_hide_later_ones() {
+        let (dir, key) = (tempfile::tempdir().unwrap(), repository::Key::parse(&"a".repeat(64)).unwrap());
+        let repository = Repository::begin(Arc::new(Directory::new(dir.path().to_owned())), key).await.unwrap();
+        let [bad, good] = [1, 2].map(|id| (VolumeId(uuid::Uuid::from_u128(id)), BackupTargetName::new("nas").unwrap()));
+        std::fs::create_dir_all(dir.path().join("backups")).unwrap();
+        std::fs::write(dir.path().join(format!("backups/{}", bad.0)), "not a directory").unwrap();
+        let metrics = BackupMetrics::register(&prometheus::Registry::new()).unwrap();
+        let all = [(&bad, &Series::new(bad.0)), (&good, &Series::new(good.0))];
+        assert_eq!(metrics.read(&repository, &all).await.unwrap(), [good.0].into());
+        assert!(metrics.last_good().keys().eq([&good]));
     }
 }
