@@ -1,6 +1,7 @@
 //! Moves in progress, plans of moves and evacuations, and moves that even out the use of the members.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::Stage;
@@ -92,6 +93,22 @@ async fn only_administrators_cancel_what_an_evacuation_moves() {
     client.post("/1.0/instances/heavy1?target=node1", json!({"migration": true})).await.ok();
     assert!(tenant.send(Method::DELETE, MOVE, json!(null)).await.error(403).contains("evacuated"));
     client.delete(MOVE).await.ok();
+}
+
+#[tokio::test]
+async fn a_plan_does_without_a_slow_estimate_before_its_client_gives_up() {
+    let world = World::of(2).await;
+    world.create_on("a", true, "?target=node1").await;
+    let (stalled, started) = tokio::sync::oneshot::channel();
+    *world.nodes[0].volumes.stalled.lock().unwrap() = Some(stalled);
+    let plan = world.client().post("/1.0/instances/a/plan?target=node2", json!({"migration": true}));
+    let (plan, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(50), plan), async {
+        started.await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(20)).await;
+        tokio::time::resume();
+    });
+    assert_eq!(plan.unwrap().ok()["to"], "node2");
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId,
 use basalt_port::PortError;
 use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use crate::world::LocalCluster;
 
@@ -66,11 +67,13 @@ pub(crate) struct FakeVolumes {
     uploads: Arc<Mutex<BTreeMap<VolumeId, usize>>>,
     /// Images that are unpacked in each pool.
     pub(crate) images: Mutex<Vec<Fingerprint>>,
+    /// If set, the next estimate reports its start here, and never ends.
+    pub(crate) stalled: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl FakeVolumes {
     pub(crate) fn new(cluster: LocalCluster) -> Self {
-        FakeVolumes { cluster, uploads: Arc::default(), images: Mutex::default() }
+        FakeVolumes { cluster, uploads: Arc::default(), images: Mutex::default(), stalled: Mutex::default() }
     }
 }
 
@@ -82,7 +85,8 @@ impl Volumes for FakeVolumes {
     }
 
     async fn bytes_to_move(&self, _: VolumeId, _: (basalt_model::NodeId, &PoolName)) -> Option<u64> {
-        None
+        self.stalled.lock().unwrap().take()?.send(()).unwrap();
+        std::future::pending().await
     }
 
     fn limits_files(&self, pool: &PoolName) -> bool {

@@ -21,8 +21,8 @@ use crate::leader::Loads;
 use crate::outcome::{self, Shown};
 use crate::render::{self, Live};
 
-/// Time limit for the estimates of one request.
-const MEASURING: Duration = Duration::from_secs(60);
+/// Time limit for the estimates of one request. It must end well before the 60 seconds that a client waits for the response.
+const MEASURING: Duration = Duration::from_secs(20);
 /// Number of instances that are measured at the same time.
 const AT_ONCE: usize = 4;
 
