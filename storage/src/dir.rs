@@ -22,7 +22,6 @@
 //! a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
 
 mod build;
-mod cancellation;
 mod images;
 mod limits;
 mod place;

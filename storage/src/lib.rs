@@ -28,6 +28,7 @@
 
 pub mod btrfs;
 mod build;
+mod cancellation;
 mod changed_blocks;
 pub mod copy;
 mod dir;

@@ -210,3 +210,22 @@ async fn a_pool_that_is_away_takes_no_instance_with_it() {
     node.start_agent();
     assert_eq!(node.settled(id).await, (Phase::Running, None));
 }
+
+#[tokio::test]
+async fn an_estimate_delays_neither_snapshots_nor_writers() {
+    let node = Node::begin().await;
+    let id = node.create("c1");
+    node.settled(id).await;
+    std::fs::write(node.root(id).join("diary"), [1; 5000]).unwrap();
+    let (sender, pool) = (node.sender(), PoolName::new("other").unwrap());
+    let lock = || sender.pools.lock(id);
+    let mut estimate = Box::pin(sender.estimate(id.into(), &pool, None));
+    assert!(futures_util::FutureExt::now_or_never(&mut estimate).is_none());
+    tokio::select! {
+        biased;
+        () = async { drop(lock().write().await) } => {}
+        _ = &mut estimate => panic!("the writer had to wait"),
+    }
+    let _taking = lock().snapshot().await;
+    assert!(estimate.await.unwrap() > 5000);
+}

@@ -28,6 +28,7 @@ pub(super) struct Locks(Mutex<BTreeMap<VolumeId, Weak<Shared>>>);
 struct Shared {
     content: Arc<RwLock<()>>,
     exports: Arc<RwLock<()>>,
+    estimates: Arc<tokio::sync::Mutex<()>>,
     /// Signals each release, and each caller that starts to wait for exports.
     changes: Notify,
 }
@@ -79,6 +80,13 @@ impl VolumeLock {
     pub async fn export_volume(self) -> VolumeGuard {
         let exports = self.0.exports.clone().read_owned().await;
         self.guard(exports)
+    }
+
+    /// The same for an estimate, of which only one runs at a time: any user may ask for many.
+    pub async fn estimate(self) -> VolumeGuard {
+        let turn = self.0.estimates.clone().lock_owned().await;
+        let exports = self.0.exports.clone().read_owned().await;
+        self.guard((exports, turn))
     }
 
     /// Locks the volume for taking or removing a snapshot that no export needs.
@@ -148,19 +156,21 @@ mod tests {
 
     #[tokio::test]
     async fn snapshots_come_and_go_while_a_volume_is_lent() {
-        const KINDS: [&str; 4] = ["read", "lend", "snapshot", "write"];
+        const KINDS: [&str; 5] = ["read", "lend", "estimate", "snapshot", "write"];
         let locks = Locks::default();
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
         let take = |kind: &str| match kind {
             "read" => lock().read().now_or_never(),
             "lend" => lock().export_volume().now_or_never(),
+            "estimate" => lock().estimate().now_or_never(),
             "snapshot" => lock().snapshot().now_or_never(),
             _ => lock().write().now_or_never(),
         };
         for (first, together) in [
-            ("read", &["read", "lend"][..]),
-            ("lend", &["read", "lend", "snapshot"]),
-            ("snapshot", &["lend"]),
+            ("read", &["read", "lend", "estimate"][..]),
+            ("lend", &["read", "lend", "estimate", "snapshot"]),
+            ("estimate", &["read", "lend", "snapshot"]),
+            ("snapshot", &["lend", "estimate"]),
             ("write", &[]),
         ] {
             let _held = take(first).expect("nobody else has it");

@@ -15,11 +15,11 @@ use async_trait::async_trait;
 use basalt_model::SnapshotId;
 use uuid::Uuid;
 
-use super::cancellation::Cancellation;
 use super::stamp::{SnapshotStamp, VolumeStamp};
 use super::store::make_empty;
 use super::temp::TempDirectory;
 use super::{DirStore, Inner, make_directory};
+use crate::cancellation::Cancellation;
 use crate::{Attached, Build, Error, Guid, NewVolume, ROOTFS, disk, filesystem, shift};
 
 /// Names the origin of a volume that is made from other content, in errors.

@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::ignore_missing;
 
-use super::cancellation::Cancellation;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::{DirStore, Inner, make_directory};
+use crate::cancellation::Cancellation;
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem, shift};
 
 #[async_trait]

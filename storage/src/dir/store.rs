@@ -9,10 +9,10 @@ use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, InstanceId, PoolName, VolumeId};
 use basalt_runtime::{CommandRunner, spawn_blocking};
 
-use super::cancellation::Cancellation;
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
 use super::trees::allocated;
 use super::{Base, DirStore, Inner};
+use crate::cancellation::Cancellation;
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
     filesystem,

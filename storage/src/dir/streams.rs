@@ -5,9 +5,9 @@ use basalt_model::{SnapshotId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::build::DirBuild;
-use super::cancellation::Cancellation;
 use super::stamp::SnapshotStamp;
 use super::{DirStore, Inner};
+use crate::cancellation::Cancellation;
 use crate::transfer::{self, Label, Source};
 use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Snapshots, Streams, shift};
 

@@ -38,6 +38,7 @@ use basalt_runtime::spawn_blocking;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{block, unpack};
+use crate::cancellation::Cancellation;
 use crate::{Attached, Error, Progress, TreeView, disk};
 use describe::{Next, Options};
 pub use estimate::Baseline;
@@ -273,10 +274,17 @@ pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
     measured.map_err(|error| Error::io(place, "measure volume", error))
 }
 
-/// About how many bytes it takes to send a state. This reads only samples of large files.
-pub async fn estimate(baseline: Baseline, state: State) -> Result<u64, Error> {
-    let place = state.view.volume().display().to_string();
-    let estimated = spawn_blocking("estimate changes", move || estimate::bytes(&baseline, &state)).await?;
+/// About how many bytes it takes to send a state. This reads only samples of large files. A dropped call stops reading, and
+/// releases `held` once it has closed all files.
+pub async fn estimate(baseline: Baseline, state: State, held: impl Send + 'static) -> Result<u64, Error> {
+    let (place, cancellation) = (state.view.volume().display().to_string(), Cancellation::default());
+    let _guard = cancellation.cancel_on_drop();
+    let estimate = move || {
+        let bytes = estimate::bytes(&baseline, &state, &cancellation);
+        drop((baseline, state, held));
+        bytes
+    };
+    let estimated = spawn_blocking("estimate changes", estimate).await?;
     estimated.map_err(|error| Error::io(place, "estimate changes", error))
 }
 

@@ -1,11 +1,12 @@
 //! How many bytes the move of a volume would send: each snapshot that the target lacks, and then the present state.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, NodeId, PoolName, SnapshotId, VolumeId};
-use basalt_pools::Pools;
 use basalt_pools::standby_copies::Moment;
+use basalt_pools::{Pools, VolumeGuard};
 use basalt_step::StepError;
 use basalt_storage::Point;
 use basalt_storage::delta::{self, Baseline};
@@ -39,14 +40,31 @@ impl StandbyCopy {
 }
 
 impl VolumeSender {
-    /// Estimates the bytes that the move of a volume of this host into `pool` would send.
+    /// Estimates the bytes that the move of a volume of this host into `pool` would send. It restarts after
+    /// a caller that needs the whole volume, so it needs a time limit.
     ///
     /// # Errors
     /// The volume is not here, or cannot be read.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
-        let copied_at = copy.as_ref().and_then(|copy| SystemTime::now().checked_sub(copy.age));
-        let had = copy.map(|copy| copy.snapshots).unwrap_or_default();
-        let _held = self.pools.lock(id).read().await;
+        loop {
+            let held = Arc::new(self.pools.lock(id).estimate().await);
+            tokio::select! {
+                biased;
+                () = self.pools.lock(id).recalled() => {}
+                bytes = self.estimate_states(id, pool, copy.as_ref(), held) => return bytes,
+            }
+        }
+    }
+
+    async fn estimate_states(
+        &self,
+        id: VolumeId,
+        pool: &PoolName,
+        copy: Option<&StandbyCopy>,
+        held: Arc<VolumeGuard>,
+    ) -> Result<u64, StepError> {
+        let copied_at = copy.and_then(|copy| SystemTime::now().checked_sub(copy.age));
+        let had = copy.map(|copy| copy.snapshots.as_slice()).unwrap_or_default();
         let view = self.cluster.view();
         let volume = view.volume(id).ok_or("the volume no longer exists")?;
         let own = volume.pool().ok_or("the volume has no storage pool")?;
@@ -67,7 +85,7 @@ impl VolumeSender {
         let mut bytes = 0u64;
         for point in points {
             let next = state(&store, id, point).await?;
-            bytes = bytes.saturating_add(delta::estimate(baseline, next.clone()).await?);
+            bytes = bytes.saturating_add(delta::estimate(baseline, next.clone(), held.clone()).await?);
             baseline = if is_native { Baseline::Native(Some(next)) } else { Baseline::Compared(next) };
         }
         Ok(bytes)

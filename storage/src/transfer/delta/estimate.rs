@@ -13,6 +13,7 @@ use super::compare::data_size;
 use super::content::{Earlier, PIECE, read};
 use super::kept::Kept;
 use super::known::{KnownTree, attributes, is_apart};
+use crate::cancellation::Cancellation;
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::disk;
@@ -58,30 +59,37 @@ struct Estimate {
     kept: Kept,
     sampling: Sampling,
     is_live: bool,
+    cancellation: Cancellation,
 }
 
-pub(super) fn bytes(baseline: &Baseline, now: &State) -> io::Result<u64> {
-    let mut estimate = Estimate::new(baseline, now)?;
+pub(super) fn bytes(baseline: &Baseline, now: &State, cancellation: &Cancellation) -> io::Result<u64> {
+    let mut estimate = Estimate::new(baseline, now, cancellation)?;
     let mut bytes = estimate.disk(now)?;
-    files(now, |path, node| {
+    files(now, cancellation, |path, node| {
         bytes = bytes.saturating_add(estimate.file(path, node)?);
         Ok(())
     })?;
     Ok(bytes)
 }
 
-fn files(state: &State, mut each: impl FnMut(&Path, &Node) -> io::Result<()>) -> io::Result<()> {
+fn files(
+    state: &State,
+    cancellation: &Cancellation,
+    mut each: impl FnMut(&Path, &Node) -> io::Result<()>,
+) -> io::Result<()> {
     Tree::open(state.view.volume())?.walk(&mut |path, node, visit| {
+        cancellation.check()?;
         let is_file = visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_apart(path);
         if is_file { each(path, node) } else { Ok(()) }
     })
 }
 
 impl Estimate {
-    fn new(baseline: &Baseline, now: &State) -> io::Result<Self> {
+    fn new(baseline: &Baseline, now: &State, cancellation: &Cancellation) -> io::Result<Self> {
         let (earlier, seen, shared, since) = Default::default();
+        let (kept, sampling, is_live) = (Kept::NOTHING, PIECES, now.live);
         let mut new =
-            Estimate { earlier, seen, shared, since, kept: Kept::NOTHING, sampling: PIECES, is_live: now.live };
+            Estimate { earlier, seen, shared, since, kept, sampling, is_live, cancellation: cancellation.clone() };
         match baseline {
             Baseline::Nothing => {}
             Baseline::Compared(state) => new.earlier = Some(KnownTree::open(state, now)?),
@@ -90,7 +98,7 @@ impl Estimate {
                 (new.earlier, new.sampling) = (Some(KnownTree::open(state, now)?), PAGES);
                 let shared = new.shared.insert(Shared::default());
                 // A file system sends a renamed file without its content.
-                files(state, |_, node| {
+                files(state, cancellation, |_, node| {
                     new.seen.insert(identity(node.attributes()));
                     if node.attributes().size > PIECE as u64 {
                         shared.add(&node.reopen(true, false, false)?)?;
@@ -140,7 +148,8 @@ impl Estimate {
             (Earlier::Empty, Some(shared)) => shared.add(&file)?,
             (_, _) => 0,
         };
-        Ok(ENTRY + content(&file, (found.size, found.allocated), earlier, self.sampling)?.saturating_sub(shared))
+        let bytes = content(&file, (found.size, found.allocated), earlier, self.sampling, &self.cancellation)?;
+        Ok(ENTRY + bytes.saturating_sub(shared))
     }
 
     fn disk(&self, now: &State) -> io::Result<u64> {
@@ -151,7 +160,8 @@ impl Estimate {
             return Ok(0);
         }
         let earlier = old.map(File::open).transpose()?.map_or(Earlier::Empty, Earlier::file);
-        content(&File::open(path)?, (size, found.map_or(0, |found| found.allocated)), earlier, self.sampling)
+        let allocated = found.map_or(0, |found| found.allocated);
+        content(&File::open(path)?, (size, allocated), earlier, self.sampling, &self.cancellation)
     }
 }
 
@@ -161,6 +171,7 @@ fn content(
     (size, allocated): (u64, u64),
     mut earlier: Earlier<'_>,
     sampling: Sampling,
+    cancellation: &Cancellation,
 ) -> io::Result<u64> {
     let data = data_size(file, size)?;
     let (unit, samples) = match earlier {
@@ -175,6 +186,7 @@ fn content(
     while let Some((start, end)) = next_data(file, at, size)? {
         let (mut number, last) = (start / unit as u64 + skip, end.div_ceil(unit as u64));
         while number < last {
+            cancellation.check()?;
             let offset = number * unit as u64;
             let length = unit.min(usize::try_from(size - offset).unwrap_or(unit));
             read(file, offset, length, &mut sample, false)?;
@@ -211,7 +223,7 @@ mod tests {
     }
 
     fn assert_near(baseline: &Baseline, now: &Path, sent: u64) {
-        let estimated = bytes(baseline, &state(now)).unwrap();
+        let estimated = bytes(baseline, &state(now), &Cancellation::default()).unwrap();
         assert!(estimated.abs_diff(sent) < sent / 50, "{baseline:?}: {estimated} for {sent}");
     }
 
@@ -241,7 +253,11 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let (volume, table) = (volume.path(), volume.path().join("table"));
         write(&table, (0, 4), 1);
-        assert_eq!(bytes(&Baseline::Copied(SystemTime::now() + Duration::from_secs(9)), &state(volume)).unwrap(), 0);
+        let (later, cancellation) =
+            (Baseline::Copied(SystemTime::now() + Duration::from_secs(9)), Cancellation::default());
+        assert_eq!(bytes(&later, &state(volume), &cancellation).unwrap(), 0);
+        drop(cancellation.cancel_on_drop());
+        assert!(bytes(&later, &state(volume), &cancellation).is_err(), "a cancelled walk stops");
         assert_near(&Baseline::Copied(UNIX_EPOCH), volume, 4 * MIB);
         let mut description = Vec::new();
         delta::describe(state(volume), &mut description).await.unwrap();

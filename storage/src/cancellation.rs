@@ -1,0 +1,58 @@
+//! Cancellation of blocking steps. A blocking step keeps running when the future that waits for it is dropped. Its
+//! final, visible change must not come after what the caller does next, so it is only made while that future exists.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::Error;
+
+/// The blocking step's side.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Cancellation {
+    cancelled: Arc<Mutex<bool>>,
+}
+
+/// The waiting future's side: cancels the step on drop.
+#[derive(Debug)]
+pub(crate) struct CancelOnDrop(Cancellation);
+
+impl Cancellation {
+    pub(crate) fn cancel_on_drop(&self) -> CancelOnDrop {
+        CancelOnDrop(self.clone())
+    }
+
+    /// Fails if the step was cancelled.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.commit(|| Ok(())).map_err(io::Error::other)
+    }
+
+    /// Makes a short final change, unless the step was cancelled.
+    pub(crate) fn commit<T>(&self, act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
+        if *cancelled {
+            Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
+        } else {
+            act()
+        }
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        *self.0.cancelled.lock().unwrap_or_else(PoisonError::into_inner) = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_committed_after_cancellation() {
+        let cancellation = Cancellation::default();
+        let guard = cancellation.cancel_on_drop();
+        assert_eq!(cancellation.commit(|| Ok(1)).unwrap(), 1);
+        drop(guard);
+        assert!(cancellation.commit(|| -> Result<(), Error> { panic!("committed") }).is_err());
+    }
+}
