@@ -1,18 +1,28 @@
 //! Progress of long steps.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Progress of a long step, for users. Clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     counters: Arc<(AtomicU64, AtomicU64)>,
+    is_move: Arc<AtomicBool>,
 }
 
 impl Progress {
     /// No progress, with an unknown total.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Marks the step as part of a move. Its source will be deleted, so it must fail rather than lose an ACL.
+    pub fn mark_as_move(&self) {
+        self.is_move.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_move(&self) -> bool {
+        self.is_move.load(Ordering::Relaxed)
     }
 
     /// Sets the total number of bytes.

@@ -88,7 +88,7 @@ pub(crate) async fn receive(
     let (blocks, read) = block::channel();
     // The reading arm never ends: its errors are returned by the working one.
     let filled = tokio::select! {
-        done = fill(place, &mut *build, block::Reader::new(read)) => done,
+        done = fill(place, &mut *build, block::Reader::new(read), progress) => done,
         never = block::read(blocks, input, progress) => match never {},
     };
     filled?;
@@ -96,14 +96,15 @@ pub(crate) async fn receive(
 }
 
 /// Builds the states that a stream holds.
-async fn fill(place: &str, build: &mut dyn Build, mut reader: block::Reader) -> Result<(), Error> {
+async fn fill(place: &str, build: &mut dyn Build, mut reader: block::Reader, progress: &Progress) -> Result<(), Error> {
     let mut seen: Vec<SnapshotId> = Vec::new();
     loop {
         let (label, next) = spawn_blocking("read stream", move || (unpack::begin(&mut reader), reader)).await?;
         reader = next;
         let label = label.map_err(|error| broken(place, error))?;
         let (into, pool) = (build.state(false, None).await?.volume().to_owned(), place.to_owned());
-        reader = spawn_blocking("unpack volume", move || unpack::tree(&pool, &into, reader)).await??;
+        let progress = progress.clone();
+        reader = spawn_blocking("unpack volume", move || unpack::tree(&pool, &into, reader, &progress)).await??;
         match label {
             Label::Snapshot(id) if seen.contains(&id) => {
                 return Err(Error::invalid("stream", format!("holds snapshot {id} twice")));

@@ -108,6 +108,10 @@ pub async fn bring(
         ctx.volume_sender.stays(source.volume)?;
         return Ok(store.streams.copy(source.volume, &source.selection, to, progress).await?);
     }
+    // A storage volume that moves on its own gets a new id.
+    if to.id == source.volume || view.volumes.get(&to.id).and_then(|new| new.copies()).is_some_and(|copy| copy.moves) {
+        progress.mark_as_move();
+    }
     if view.feature_level < LEVEL_9 {
         return whole(ctx, source.node, ask, (store, to), progress).await;
     }

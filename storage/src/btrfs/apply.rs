@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
 use crate::confined::{Node, NodeKind, Tree};
-use crate::shift::Ids;
+use crate::shift::{Ids, acl};
 use crate::{sparse, transfer};
 
 /// Where the changes are made.
@@ -71,7 +71,11 @@ impl Changes {
             Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
             Kind::Owner => owner(&tree.node(path)?, command, &Ids::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
-            Kind::SetXattr | Kind::RemoveXattr => xattr(&tree.node(path)?, command),
+            Kind::SetXattr | Kind::RemoveXattr => match xattr(&tree.node(path)?, command)? {
+                // The volume then comes as files, which can do without.
+                Some(_) => Err(bad("has an ACL that the pool cannot store")),
+                None => Ok(()),
+            },
             Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("restarts before its end")),
         }?;
         // Entries are created in the top directory, which has a default ACL only if it is the guest's.
@@ -161,21 +165,26 @@ pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
     }
 }
 
-/// Sets or removes an extended attribute, if volumes take it along.
-pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<()> {
+/// Sets or removes an extended attribute, if volumes take it along. For an ACL that the file system cannot store, returns the
+/// bits that the mode may keep.
+pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
     let name = command.path(Attribute::XattrName)?.as_os_str();
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
-        return Ok(());
+        return Ok(None);
     }
     let done = if command.kind == Kind::RemoveXattr {
         node.remove_xattr(name)
     } else {
         node.set_xattr(name, command.value(Attribute::XattrValue)?)
     };
+    let name = name.as_encoded_bytes();
     match done.as_ref().err().and_then(Errno::from_io_error) {
+        Some(Errno::OPNOTSUPP) if command.kind == Kind::SetXattr && name.starts_with(b"system.posix_acl_") => {
+            Ok(Some(acl::mode_limit(name, command.value(Attribute::XattrValue)?)))
+        }
         // The file system has none, or did not take this one.
-        Some(Errno::OPNOTSUPP | Errno::NODATA) => Ok(()),
-        Some(_) | None => done,
+        Some(Errno::OPNOTSUPP | Errno::NODATA) => Ok(None),
+        Some(_) | None => done.map(|()| None),
     }
 }
 

@@ -24,6 +24,7 @@ use super::scan::{self, Data};
 use super::tarball::Member;
 use super::{ImageFiles, Job, metadata, qcow2, reserve, squashfs};
 use crate::confined::{NodeKind, Tree};
+use crate::shift::acl;
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
@@ -210,8 +211,8 @@ impl<'a> Unpacker<'a> {
     fn dress(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
         let node = self.context(path, self.tree.node(path))?;
         self.context(path, node.chown(member.uid, member.gid))?;
-        self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
-        self.context(path, node.chmod(member.mode))?;
+        let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
+        self.context(path, node.chmod(mode))?;
         self.context(path, node.set_modified(member.modified))
     }
 
@@ -231,8 +232,9 @@ impl<'a> Unpacker<'a> {
         self.context(path, file.set_len(member.size))?;
         // The owner first: changing it clears set-uid bits and capabilities.
         self.context(path, fs::fchown(&file, Some(Uid::from_raw(member.uid)), Some(Gid::from_raw(member.gid))))?;
-        self.attributes(path, member, &mut |name, value| Ok(fs::fsetxattr(&file, name, value, XattrFlags::empty())?))?;
-        self.context(path, fs::fchmod(&file, Mode::from_raw_mode(member.mode)))?;
+        let mode = self
+            .attributes(path, member, &mut |name, value| Ok(fs::fsetxattr(&file, name, value, XattrFlags::empty())?))?;
+        self.context(path, fs::fchmod(&file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: member.modified.0, tv_nsec: member.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
         self.context(path, fs::futimens(&file, &times))
@@ -245,8 +247,8 @@ impl<'a> Unpacker<'a> {
         }
         let node = self.context(path, self.tree.node(path))?;
         self.context(path, node.chown(member.uid, member.gid))?;
-        self.context(path, node.chmod(member.mode))?;
-        self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
+        let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
+        self.context(path, node.chmod(mode))?;
         self.directories.insert(path.to_owned(), member.modified);
         Ok(())
     }
@@ -271,13 +273,14 @@ impl<'a> Unpacker<'a> {
         self.context(path, make(self.tree))
     }
 
+    /// Returns the mode that goes with the attributes that could be stored.
     fn attributes(
         &mut self,
         path: &Path,
         member: &Member,
         set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
-    ) -> Result<(), Error> {
-        let is_wanted = self.fidelity.xattr;
+    ) -> Result<u32, Error> {
+        let (is_wanted, mut mode) = (self.fidelity.xattr, member.mode);
         if self.has_default_acls {
             self.context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
         }
@@ -285,6 +288,7 @@ impl<'a> Unpacker<'a> {
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::OPNOTSUPP) => {
+                    mode &= acl::mode_limit(name, value);
                     if !std::mem::replace(&mut self.xattr_refused, true) {
                         let name = String::from_utf8_lossy(name);
                         tracing::warn!(pool = self.place, %name, "the file system does not support such attributes");
@@ -296,7 +300,7 @@ impl<'a> Unpacker<'a> {
                 other => self.context(path, other)?,
             }
         }
-        Ok(())
+        Ok(mode)
     }
 
     /// Whether device nodes were left out: other names of theirs lead nowhere.

@@ -28,6 +28,20 @@ pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     (out != value).then_some(out)
 }
 
+/// The bits that a mode may keep if this attribute cannot be stored, so that nobody gains access. With an access ACL, the
+/// group bits of a mode are its mask, and a named entry may deny what the group or others are allowed.
+pub(crate) fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
+    if name != NAMES[0].as_bytes() {
+        return 0o7777;
+    }
+    let entries = value.strip_prefix(&VERSION).unwrap_or_default().chunks_exact(8);
+    let rights = |tag: u16| entries.clone().filter(move |entry| entry[..2] == tag.to_le_bytes()).map(|entry| entry[2]);
+    let mask = rights(MASK).next().unwrap_or(7);
+    let least = |tag| rights(tag).fold(7, |least, rights| least & rights & mask);
+    let group = rights(OWNING_GROUP).next().unwrap_or(0) & mask & least(USER);
+    0o7700 | (u32::from(group) << 3) | u32::from(least(USER) & least(GROUP))
+}
+
 /// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
 pub(crate) fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let which = name.strip_prefix(b"system.posix_acl_")?;
@@ -52,6 +66,21 @@ pub(crate) fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nobody_gains_access_without_the_acl() {
+        for (named, group, mask, mode, left) in [
+            ((USER, 6), 0, 6, 0o660, 0o600),
+            ((USER, 7), 5, 6, 0o4764, 0o4744),
+            ((USER, 0), 4, 4, 0o644, 0o600),
+            ((GROUP, 0), 4, 4, 0o644, 0o640),
+        ] {
+            let entries = [named, (OWNING_GROUP, group), (MASK, mask)];
+            let entries = entries.map(|(tag, rights)| [tag.to_le_bytes(), [rights, 0], [0; 2], [0; 2]].concat());
+            let acl = [VERSION.to_vec(), entries.concat()].concat();
+            assert_eq!(NAMES.map(|name| mode & mode_limit(name.as_bytes(), &acl)), [left, mode], "{named:?}");
+        }
+    }
 
     #[test]
     fn only_named_entries_move() {

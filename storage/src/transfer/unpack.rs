@@ -19,6 +19,7 @@ use super::record::{Meta, Record};
 use super::{Label, STAMPS, broken};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree};
 use crate::disk::IMAGES;
+use crate::shift::acl;
 use crate::{Attached, Error, Progress};
 use content::Target;
 use former::soften;
@@ -41,11 +42,10 @@ pub(super) fn end(mut input: Reader) -> io::Result<()> {
 }
 
 /// Reads one tree into the directory `into`, in place of its content.
-pub(super) fn tree(place: &str, into: &Path, mut input: Reader) -> Result<Reader, Error> {
+pub(super) fn tree(place: &str, into: &Path, mut input: Reader, progress: &Progress) -> Result<Reader, Error> {
     let opened = Tree::open(into).map(Tree::forced).and_then(|root| root.clear().map(|()| root));
     let root = opened.map_err(|error| Error::io(place, "open directory", error))?;
-    let unseen = Progress::new();
-    Unpacker::new((place, &root), BTreeSet::new(), None, &unseen).all(&mut input)?;
+    Unpacker::new((place, &root), BTreeSet::new(), None, progress).all(&mut input)?;
     Ok(input)
 }
 
@@ -115,6 +115,11 @@ impl<'a> Unpacker<'a> {
 
     fn current(&self) -> &Tree {
         self.open.last().map_or(self.root, |open| &open.tree)
+    }
+
+    /// The path of an entry of the current directory.
+    fn path(&self, name: &[u8]) -> PathBuf {
+        self.open.iter().map(|open| open.meta.name.as_slice()).chain([name]).map(OsStr::from_bytes).collect()
     }
 
     fn take(&mut self, record: Record, input: &mut Reader) -> Result<(), Error> {
@@ -204,8 +209,7 @@ impl<'a> Unpacker<'a> {
     }
 
     fn link(&mut self, name: &[u8], existing: &[u8]) -> Result<(), Error> {
-        let mut new: PathBuf = self.open.iter().map(|open| OsStr::from_bytes(&open.meta.name)).collect();
-        new.push(OsStr::from_bytes(name));
+        let new = self.path(name);
         self.check(name)?;
         let existing = Path::new(OsStr::from_bytes(existing));
         // A state that is changed has stamps of ours, and the guest would see one under its new name.
@@ -244,17 +248,27 @@ impl<'a> Unpacker<'a> {
         let node = self.current().node(OsStr::from_bytes(&meta.name));
         let node = self.entry_context(&meta.name, node)?;
         self.entry_context(&meta.name, node.chown(meta.uid, meta.gid))?;
-        self.set_xattrs(meta, &mut |name, value| node.set_xattr(name, value))?;
+        let mode = self.set_xattrs(meta, &mut |name, value| node.set_xattr(name, value))?;
         if kind != NodeKind::Symlink {
-            self.entry_context(&meta.name, node.chmod(meta.mode))?;
+            self.entry_context(&meta.name, node.chmod(mode))?;
         }
         self.entry_context(&meta.name, node.set_modified(meta.modified))
     }
 
-    fn set_xattrs(&mut self, meta: &Meta, set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>) -> Result<(), Error> {
+    /// Returns the mode that goes with the attributes that could be stored.
+    fn set_xattrs(&mut self, meta: &Meta, set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>) -> Result<u32, Error> {
+        let mut mode = meta.mode;
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => {
+                    if self.progress.is_move() && name.starts_with(b"system.posix_acl_") {
+                        let why = format!(
+                            "cannot store the ACL of {}: move to another pool, or copy instead, which drops ACLs",
+                            self.path(&meta.name).display()
+                        );
+                        return Err(Error::invalid(self.place, why));
+                    }
+                    mode &= acl::mode_limit(name, value);
                     if !std::mem::replace(&mut self.xattr_refused, true) {
                         let name = String::from_utf8_lossy(name);
                         tracing::warn!(pool = self.place, %name, "the file system does not support such attributes");
@@ -263,7 +277,7 @@ impl<'a> Unpacker<'a> {
                 other => self.entry_context(&meta.name, other)?,
             }
         }
-        Ok(())
+        Ok(mode)
     }
 
     /// Classifies an error of creating an entry: if only a wrong stream can cause it, the stream is at fault.

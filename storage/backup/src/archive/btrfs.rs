@@ -11,7 +11,7 @@
 //!  stream with a disk:     root.img
 //! ```
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -34,6 +34,10 @@ use super::layout::Subject;
 /// What the names begin with that mean nothing here. New files have such names, too, until they get their own.
 const ASIDE: &str = "stream.";
 
+/// The bits that the mode may keep, for each inode whose ACL could not be stored. A mode follows its ACL, perhaps in a later
+/// stream.
+pub(super) type ModeLimits = HashMap<u64, u32>;
+
 /// Follows one stream.
 pub(super) struct Player<'a> {
     tree: &'a Tree,
@@ -51,6 +55,7 @@ pub(super) struct Player<'a> {
     /// Names and files that an increment has changed: they are no longer as in the state before.
     renamed: HashSet<PathBuf>,
     written: HashSet<(u64, u64)>,
+    limits: &'a mut ModeLimits,
 }
 
 impl<'a> Player<'a> {
@@ -59,6 +64,7 @@ impl<'a> Player<'a> {
         (tree, before): (&'a Tree, Option<Tree>),
         (subject, ids): (Subject, &'a Ids),
         attached: &Attached,
+        limits: &'a mut ModeLimits,
     ) -> Self {
         let (within, root) = match attached {
             Attached::Directory(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
@@ -66,7 +72,7 @@ impl<'a> Player<'a> {
         };
         let (renamed, written) = (HashSet::new(), HashSet::new());
         let known = [root, METADATA, TEMPLATES];
-        Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written }
+        Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written, limits }
     }
 
     /// Follows all commands. The state is that after the stream `before`, if there was one. Returns the name of the new one.
@@ -84,6 +90,11 @@ impl<'a> Player<'a> {
                 return Ok(state);
             }
             self.follow(&command, state).map_err(|error| named(&command, error))?;
+            let is_new = matches!(command.kind, K::File | K::Directory | K::Fifo | K::Socket | K::Device);
+            if is_new && !self.limits.is_empty() {
+                // It may have the inode of an entry that was removed.
+                self.limits.remove(&self.tree.stat(self.entry(command.value(A::Path)?)?)?.identity.1);
+            }
         }
     }
 
@@ -195,13 +206,20 @@ impl<'a> Player<'a> {
         }
     }
 
-    fn dress(&self, place: &Path, command: &Command<'_>) -> io::Result<()> {
+    fn dress(&mut self, place: &Path, command: &Command<'_>) -> io::Result<()> {
         let node = self.tree.node(place)?;
+        let (_, inode) = node.attributes().identity;
         match command.kind {
             K::Owner => apply::owner(&node, *command, self.ids),
-            K::Mode => node.chmod(command.small(A::Mode)? & 0o7777),
+            K::Mode => node.chmod(command.small(A::Mode)? & self.limits.get(&inode).unwrap_or(&0o7777)),
             K::Times => node.set_modified(command.time(A::Modified)?),
-            _ => apply::xattr(&node, *command),
+            _ if command.value(A::XattrName)? == b"system.posix_acl_access" => {
+                self.limits.remove(&inode);
+                let Some(limit) = apply::xattr(&node, *command)? else { return Ok(()) };
+                self.limits.insert(inode, limit);
+                node.chmod(node.attributes().mode & limit)
+            }
+            _ => apply::xattr(&node, *command).map(drop),
         }
     }
 

@@ -17,6 +17,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
+use super::btrfs::ModeLimits;
 use super::layout::{Layout, Place, State};
 use super::{CONFIG, INDEX, WHAT};
 
@@ -106,6 +107,7 @@ pub(super) struct Reader {
     pub(super) small: Vec<Small>,
     /// The last file system stream, which is the base of the next one.
     pub(super) played: Option<Uuid>,
+    pub(super) limits: ModeLimits,
 }
 
 impl Reader {
@@ -125,7 +127,13 @@ impl Reader {
         let stream = BufReader::with_capacity(128 << 10, Cursor::new(head).chain(feed));
         let stream = codec::decoder(compression, stream).map_err(|error| broken(WHAT, &error))?;
         let bounded: Box<dyn Read + Send> = Box::new(Bounded { inner: stream, unpacked: 0, received });
-        Ok(Reader { tar: TarReader::new(bounded), next: None, small: Vec::new(), played: None })
+        Ok(Reader {
+            tar: TarReader::new(bounded),
+            next: None,
+            small: Vec::new(),
+            played: None,
+            limits: ModeLimits::new(),
+        })
     }
 
     pub(super) fn member(&mut self) -> Result<Option<Member>, Error> {

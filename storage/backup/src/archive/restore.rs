@@ -265,7 +265,8 @@ impl Job {
         let Some(member) = reader.member()? else { return Err(Error::invalid(WHAT, "ends too early")) };
         let mut data = reader.tar.stream(&member).map_err(|error| broken(WHAT, &error))?;
         let before = before.map(Tree::open).transpose().map_err(|error| self.unplayed(error))?;
-        let mut player = Player::new((tree, before), (self.layout.subject, self.ids(state)), attached);
+        let whose = (self.layout.subject, self.ids(state));
+        let mut player = Player::new((tree, before), whose, attached, &mut reader.limits);
         let played = player.play(&mut data, reader.played).and_then(|played| {
             player.finish(state == State::Main)?;
             Ok(played)

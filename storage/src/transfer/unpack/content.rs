@@ -29,8 +29,9 @@ impl Unpacker<'_> {
         self.runs(&meta.name, target, input)?;
         let owner = (Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid)));
         self.entry_context(&meta.name, fs::fchown(file, owner.0, owner.1))?;
-        self.set_xattrs(meta, &mut |name, value| Ok(fs::fsetxattr(file, name, value, XattrFlags::empty())?))?;
-        self.entry_context(&meta.name, fs::fchmod(file, Mode::from_raw_mode(meta.mode)))?;
+        let mode =
+            self.set_xattrs(meta, &mut |name, value| Ok(fs::fsetxattr(file, name, value, XattrFlags::empty())?))?;
+        self.entry_context(&meta.name, fs::fchmod(file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: meta.modified.0, tv_nsec: meta.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
         self.entry_context(&meta.name, fs::futimens(file, &times))
