@@ -9,6 +9,7 @@ pub(crate) mod instance;
 mod moves;
 mod network;
 pub(crate) mod operation;
+mod peek;
 mod pool;
 mod profile;
 mod project;

@@ -1,5 +1,6 @@
 //! An export with volumes comes back with its own copies of them.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use basalt_tests::compat::{Cli, Client};
@@ -51,12 +52,34 @@ fn refusals(node: &Node, dir: &Path) {
     for (file, is_volume) in [(volume, true), (dir.join("monday.tar"), false)] {
         let whole = std::fs::read(&file).unwrap();
         std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
-        assert_eq!(refused().contains("storage volume bad-pgdata"), is_volume);
+        assert_eq!(refused().contains("storage volume default/pgdata of device data"), is_volume);
         std::fs::write(&file, whole).unwrap();
     }
     let text = stderr(node, &format!("import {}/monday.tar alone --without-volumes", dir.display()), true);
     assert!(text.contains("exported data of storage volume default/pgdata"), "{text}");
     assert!(!run(node, "config show alone").contains("pgdata"));
+}
+
+/// Neither dots in names nor the ending `.iso` confuse the import of what was exported.
+fn ambiguous_names(node: &Node, path: &Path) {
+    let dir = path.display();
+    run(node, &format!("create n1 --empty --target {}", node.name));
+    for (device, volume) in [("a.b", "c"), ("a", "b.c")] {
+        run(node, &format!("storage volume create default {volume} --target {}", node.name));
+        run(node, &format!("storage volume attach default {volume} n1 {device} /{device}"));
+        write_note(node, path, volume, device);
+    }
+    run(node, &format!("export n1 {dir} --with-volumes"));
+    run(node, &format!("import {dir}/n1.tar.gz n2"));
+    for (device, volume) in [("a.b", "c"), ("a", "b.c")] {
+        assert_eq!(run(node, &format!("storage volume file pull default n2-{volume}/note -")), device);
+    }
+
+    run(node, &format!("storage volume import default {dir}/large cd --type iso"));
+    assert!(stderr(node, &format!("storage volume export default cd {dir}/cd.iso"), true).contains("not an ISO image"));
+    run(node, &format!("storage volume import default {dir}/cd.iso cd2"));
+    let size = |volume| run(node, &format!("storage volume get default {volume} size"));
+    assert_eq!(size("cd2"), size("cd"));
 }
 
 fn as_tenant(bed: &Testbed, file: &str) {
@@ -111,6 +134,7 @@ fn an_export_is_imported_with_its_own_volumes() {
     assert_eq!(run(node, "list db3 -c L --format csv").trim(), other.name);
     as_tenant(&bed, &format!("{dir}/db.tar.gz"));
     refusals(node, path);
+    ambiguous_names(node, path);
     assert_eq!(run(node, "storage volume file pull default pgdata/note -"), "live");
 
     // In place of the original, a volume keeps its name if that is free.
@@ -124,4 +148,32 @@ fn an_export_is_imported_with_its_own_volumes() {
     with_files(node, "large", &format!("mkdir -p $(dirname $0)/{}", "z/".repeat(520)));
     let text = stderr(other, &format!("export alone {dir}/deep.tar --compression none"), false);
     assert!(text.contains("cannot export alone") && text.contains("512"), "{text}");
+}
+
+#[test]
+fn nobody_gains_access_in_a_pool_without_acls() {
+    require!(facility::testbed().or_else(facility::zfs).or_else(facility::btrfs));
+    require!(Path::new("/dev/zfs").exists().then(|| "ZFS has ACLs here".to_owned()));
+    let bed = Testbed::cluster(&Options { storage: "zfs".into(), ..Options::fake(1) }).unwrap();
+    let (node, dir) = (&bed.nodes[0], bed.dir().display());
+    run(node, "storage create full btrfs size=1GiB");
+    run(node, "storage volume create full data");
+    std::fs::write(bed.dir().join("secret"), "text").unwrap();
+    run(node, &format!("storage volume file push {dir}/secret full data/secret"));
+    // user::rw, user:1234:rw, group::-, mask::rw, other::-
+    let acl = "0x0200000001000600ffffffff02000600d204000004000000ffffffff10000600ffffffff20000000ffffffff";
+    let script = format!("setfattr -n system.posix_acl_access -v {acl} $0; stat -c %a $0");
+    assert_eq!(with_files(node, "secret", &script), "660\n");
+
+    let refused = stderr(node, "storage volume move full/data default/data", false);
+    assert!(refused.contains("ACL of rootfs/secret") && refused.contains("copy instead"), "{refused}");
+    run(node, "storage volume copy full/data default/copied");
+    for (name, option) in [("plain", "--volume-only"), ("optimized", "--optimized-storage")] {
+        run(node, &format!("storage volume export full data {dir}/{name}.tar.gz {option}"));
+        run(node, &format!("storage volume import default {dir}/{name}.tar.gz {name}"));
+    }
+    for name in ["copied", "plain", "optimized"] {
+        run(node, &format!("storage volume file pull default {name}/secret {dir}/{name}"));
+        assert_eq!(bed.dir().join(name).metadata().unwrap().mode() & 0o777, 0o600, "{name}");
+    }
 }

@@ -158,7 +158,9 @@ async fn download_volumes(
 pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> String {
     let name = instance.file_name().unwrap_or_default().to_string_lossy();
     let stem = name.split(".tar").next().unwrap_or_default();
-    format!("{stem}.{}.", volume.devices.first().unwrap_or(&volume.pool).replace('/', "_"))
+    let device = volume.devices.first().unwrap_or(&volume.pool);
+    // No two devices may have the same prefix, and no prefix may begin with another one.
+    format!("{stem}.{}.", device.replace('%', "%25").replace('.', "%2E").replace('/', "%2F"))
 }
 
 /// Returns the path of the file; `None` if that is standard output. `prefix` precedes the name that the server proposes.

@@ -21,7 +21,7 @@ pub(super) async fn plan(
     let mut files = Vec::new();
     for volume in &index.volumes {
         let file = visible::open(call, backup_target, &volume.id, check).await;
-        files.push(file.map_err(|error| failed(&volume.name, &error, WITHOUT_VOLUMES))?);
+        files.push(file.map_err(|error| failed(volume, &error, WITHOUT_VOLUMES))?);
     }
     NewVolumes::plan(call, wanted, (index, files), WITHOUT_VOLUMES)
 }

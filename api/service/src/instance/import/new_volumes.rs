@@ -39,6 +39,7 @@ pub(crate) type Root = (Instance, Vec<Snapshot>, Box<dyn BackupFile>);
 
 pub(crate) struct NewVolume {
     pub(crate) record: CustomVolume,
+    saved: AttachedVolume,
     snapshots: Vec<Snapshot<VolumeSpec>>,
     file: Box<dyn BackupFile>,
 }
@@ -93,7 +94,8 @@ impl NewVolumes {
         let (volume, snapshots, left_out) = record(call, &call.pool(pool.as_str())?, name.as_str(), file.index())?;
         self.warnings.extend(left_out.into_iter().chain(edit::unlimited(call, &volume)));
         if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
-            self.warnings.push(format!("storage volume {}/{} is restored as {pool}/{name}", saved.pool, saved.name));
+            let old = format!("{}/{}", saved.pool, saved.name);
+            self.warnings.push(format!("storage volume {old} is being restored as {pool}/{name}"));
         }
         let (id, epoch) = (volume.id, volume.epoch);
         self.assume(&Command::Volume(VolumeCommand::Create {
@@ -101,7 +103,7 @@ impl NewVolumes {
             snapshots: snapshots.clone(),
         }))?;
         self.assume(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
-        self.volumes.push(NewVolume { record: volume, snapshots, file });
+        self.volumes.push(NewVolume { record: volume, saved: saved.clone(), snapshots, file });
         Ok(())
     }
 
@@ -166,12 +168,11 @@ impl NewVolumes {
         let (volumes, alternative, mut begun) = (self.volumes, self.alternative, Vec::new());
         let restored = async {
             let (instance, snapshots, file) = root;
-            for NewVolume { mut record, snapshots, file } in volumes {
+            for NewVolume { mut record, saved, snapshots, file } in volumes {
                 begun.push(record.id);
                 record.config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
-                let name = record.name.clone();
                 let restore = Restore { record: Record::Volume(Box::new(record), snapshots), file };
-                restore.run(call, handle).await.map_err(|error| failed(name.as_str(), &error, alternative))?;
+                restore.run(call, handle).await.map_err(|error| failed(&saved, &error, alternative))?;
             }
             Restore { record: Record::Instance(Box::new(instance), snapshots), file }.run(call, handle).await
         };
@@ -211,8 +212,11 @@ fn redirect<'a>(
     }
 }
 
-pub(crate) fn failed(volume: &str, error: &Error, alternative: &str) -> Error {
-    Error::Refused(format!("storage volume {volume}: {error} (`{alternative}` omits the volumes)"))
+/// Names the volume as the backup and its files do: the new one does not exist after a failure.
+pub(crate) fn failed(volume: &AttachedVolume, error: &Error, alternative: &str) -> Error {
+    let AttachedVolume { pool, name, devices, .. } = volume;
+    let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();
+    Error::Refused(format!("storage volume {pool}/{name}{device}: {error} (`{alternative}` omits the volumes)"))
 }
 
 /// Deletes the volumes of a failed restore. Returns its error, which also names those that remain.

@@ -11,21 +11,28 @@ use crate::call::HttpCall;
 use crate::dialect::{header, name_header};
 use crate::error::Error;
 use crate::routes::backup::receive as backup_file;
+use crate::routes::peek;
 
 /// Handles `POST …/volumes/custom` with a file as its body.
 pub(super) async fn post(call: HttpCall, pool: &Pool) -> Outcome {
     match header(&call.headers, "type").unwrap_or_default() {
-        "" | "backup" => {
+        "iso" if !is_export(&call).await? => image(call, pool).await,
+        "" | "backup" | "iso" => {
             let name = name_header(&call.headers, "name")?.to_owned();
             backup_file::receive(&call, |file, arrived| import::restore((*call).clone(), pool, name, file, arrived))
                 .await
         }
-        "iso" => image(call, pool).await,
         other => {
             let why = format!("{other:?} is not a file type for a volume: backup, iso");
             Err(Error::invalid("X-Incus-type", why))
         }
     }
+}
+
+/// Whether the body is a backup file of an ISO volume. Clients declare the type by the file's name, which the user chose.
+async fn is_export(call: &HttpCall) -> Result<bool, Error> {
+    let volume = peek::index(call).await?.and_then(|index| index.config.volume);
+    Ok(volume.is_some_and(|volume| volume.content_type == "iso"))
 }
 
 /// Makes a volume of an ISO image. All of it has arrived before the response, as the body ends with that.
