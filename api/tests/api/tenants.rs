@@ -205,3 +205,31 @@ async fn what_a_disk_quota_does_not_bound_is_named() {
     let made = client.post("/1.0/instances", json!({"name": "c1", "source": {"type": "none"}})).await;
     assert!(made.header("warning").contains("does not limit containers"), "{made:?}");
 }
+
+#[tokio::test]
+async fn backups_from_a_closed_pool_come_back_in_another() {
+    const NAS: &str = "/1.0/backup-targets/nas";
+    let world = World::of(1).await;
+    let client = world.client();
+    let target = json!({"name": "nas", "driver": "dir", "config": {"path": "/srv/nas"}});
+    client.post("/1.0/backup-targets", target).await.ok();
+    client.post("/1.0/storage-pools", json!({"name": "safe", "driver": "btrfs"})).await.ok();
+    let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
+    client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
+    client.post(VOLUMES, json!({"name": "data", "config": {"size": "1GiB"}})).await.ok();
+    let devices = json!({"data": {"type": "disk", "pool": "default", "source": "data", "path": "/srv"}});
+    let db = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
+    client.done(client.post("/1.0/instances", db).await).await;
+    client.done(client.post(&format!("{NAS}/backups"), json!({"name": "db"})).await).await;
+    client.patch("/1.0/projects/default", json!({"config": {"restricted": "true", "limits.disk": "9GiB"}})).await.ok();
+
+    let all = client.get(&format!("{NAS}/backups?recursion=1")).await.ok();
+    let id = all.as_array().unwrap().iter().find(|one| one["name"] == "db").unwrap()["id"].as_str().unwrap();
+    client.done(client.post(&format!("{NAS}/verify"), json!({"backup": id})).await).await;
+    let backup = format!("{NAS}/backups/{id}");
+    let named = client.post(&backup, json!({"name": "old", "pool": "default"})).await;
+    assert!(named.error(400).contains("use pool safe"), "{named:?}");
+    client.done(client.post(&backup, json!({"name": "old"})).await).await;
+    let devices = client.get("/1.0/instances/old").await.ok()["expanded_devices"].clone();
+    assert_eq!((&devices["root"]["pool"], &devices["data"]["pool"]), (&json!("safe"), &json!("safe")));
+}

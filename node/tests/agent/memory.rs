@@ -138,6 +138,26 @@ async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
 }
 
 #[tokio::test]
+async fn a_restore_without_memory_leaves_none_on_the_disk() {
+    let node = Node::begin().await;
+    let id = vm(&node).await;
+    node.ask_for(id, Intent::Stopped, Memory::Save);
+    node.settled(id).await;
+    let snapshot = node.snapshot(id, "s0");
+    assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
+    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
+    let drivers = Drivers::new([driver]);
+    let directory = node.dir.path().join(format!("storage-pools/default/instances/{id}/state"));
+    let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
+    for name in [spec.saved_memory(), None] {
+        spec.config.insert("volatile.last_state.memory".into(), name.map(|name| name.to_string()).unwrap_or_default());
+        node.propose(InstanceCommand::Restore { id, snapshot, spec: spec.clone(), stop: StopMode::default() });
+        assert_eq!(node.settled(id).await, (Phase::Stopped, None));
+        assert_eq!(drivers.saved(&directory).await.unwrap(), name);
+    }
+}
+
+#[tokio::test]
 async fn a_snapshot_without_memory_says_that_file_systems_are_whole() {
     let node = Node::begin().await;
     let id = vm(&node).await;

@@ -48,6 +48,8 @@ pub(crate) enum Scope {
     Profiles(ProjectName),
     /// A project that stores more, while its configuration stays the same: only its quotas are checked.
     Stored(ProjectName),
+    /// A project that gets back what it had: only its restrictions are checked.
+    Recovered(ProjectName),
 }
 
 impl Scope {

@@ -9,7 +9,8 @@
 //! project limits those of disks. Limits apply to declared amounts, not to actual usage.
 //!
 //! From feature level 10, images, saved memory and standby copies count as disk space, so an upgrade can leave a project over
-//! its limit. Such a project may make every change that does not add to the excess.
+//! its limit. So can a recovery, or a failed operation that brings back what it was to replace. Such a project may
+//! make every change that does not add to the excess.
 
 mod memory;
 mod stored;
@@ -28,8 +29,8 @@ use crate::rejected::{Outcome, invalid};
 use crate::volume::{CustomVolume, Origin, Stage};
 use crate::{ClusterState, PoolName, ProjectName, Rejected, VolumeId};
 
-pub(crate) use memory::record_size as record_memory_size;
 pub use memory::save_limit;
+pub(crate) use memory::{record_size as record_memory_size, with_size as with_memory_size};
 pub use unenforced::opens_pool;
 
 /// Resources that projects can limit.
@@ -108,15 +109,6 @@ impl Resource {
     /// Whether amounts are in bytes.
     fn bytes(&self) -> bool {
         matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Memory)
-    }
-
-    /// Whether use can rise without a check: by an upgrade, when a failed operation brings back what it was to replace, or
-    /// when the default project inherits the images of a removed one.
-    fn may_be_exceeded(&self) -> bool {
-        matches!(
-            self,
-            Resource::Backups | Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Snapshots
-        )
     }
 
     /// Formats a limit and the use that exceeds it in one unit. They are rounded apart, so that they never look equal.
@@ -385,9 +377,7 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
 /// Returns the use that a project may keep regardless of `limit`: what it had before, unless the limit is new or lower.
 fn tolerated(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
     let project = before.projects.get(project).filter(|project| {
-        before.feature_level >= LEVEL_10
-            && resource.may_be_exceeded()
-            && limits(project).get(resource).is_some_and(|former| *former <= limit)
+        before.feature_level >= LEVEL_10 && limits(project).get(resource).is_some_and(|former| *former <= limit)
     });
     project.map_or_else(|| Usage { used: 0, undeclared: Vec::new() }, |project| usage(before, project, resource))
 }

@@ -26,6 +26,7 @@ use basalt_model::command::{
 use basalt_model::image::Image;
 use basalt_model::instance::{Intent, Origin, StopMode};
 use basalt_model::level::LEVEL_9;
+use basalt_model::quota::{self, Resource};
 use basalt_model::{ClusterState, Command, InstanceId, Timestamp, invariant};
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -80,6 +81,13 @@ fn run_as(
             prop_assert_eq!(&after, &bytes, "refused, but changed: {:?}", command);
         }
         prop_assert_eq!(invariant::check(&state), Vec::<String>::new(), "after {:?}", command);
+        // The invariant tolerates an excess, which for these only a recovery may cause.
+        for shares in state.projects.values().map(|project| quota::shares(&state, project)) {
+            for resource in [Resource::Containers, Resource::Cpu, Resource::Instances, Resource::Networks] {
+                let share = shares[&resource];
+                prop_assert!(share.limit.is_none_or(|limit| share.used <= limit), "{:?} after {:?}", resource, command);
+            }
+        }
         history.check(&before, &state)?;
         // From here on the second replica is one that was restored from a snapshot, and the command one read from a log.
         other = ClusterState::decode(&after).unwrap();

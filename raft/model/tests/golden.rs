@@ -351,6 +351,7 @@ fn samples() -> Vec<Command> {
             r#"{{"Vault":{{"Verified":{{"vault":"nas","verified":{{"at":7,"what":"c1","failed":null}},"series":"{ID}"}}}}}}"#
         ),
         format!(r#"{{"Instance":{{"CreateOn":{{"instance":{empty},"node":2}}}}}}"#),
+        format!(r#"{{"Instance":{{"Recover":{{"instance":{empty},"snapshots":[]}}}}}}"#),
     ];
     let texts = texts.into_iter().chain(volume_samples()).collect::<Vec<_>>();
     texts.iter().map(|text| serde_json::from_str(text).unwrap_or_else(|e| panic!("{e}: {text}"))).collect()
@@ -481,6 +482,7 @@ fn label(command: &Command) -> (&'static str, &'static str) {
                 InstanceCommand::SetStandbys { .. } => "SetStandbys",
                 InstanceCommand::SetRunAndMemory { .. } => "SetRunAndMemory",
                 InstanceCommand::CreateOn { .. } => "CreateOn",
+                InstanceCommand::Recover { .. } => "Recover",
             },
         ),
         C::Image(c) => (
@@ -647,7 +649,7 @@ const VARIANTS: [(&str, usize); 18] = [
     ("failover", 5),
     ("member", 13),
     ("identity", 8),
-    ("instance", 25),
+    ("instance", 26),
     ("image", 10),
     ("profile", 4),
     ("project", 4),

@@ -13,6 +13,7 @@ mod translate;
 pub mod volumes;
 
 use basalt_model::instance::{Instance, Kind, Placement, Run};
+use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
 use basalt_model::{
@@ -160,20 +161,27 @@ pub(crate) fn record(
 }
 
 /// Returns the pool of the request, or else that of the file if there is one of this name, or else that of the default
-/// profile.
+/// profile. If the project cannot put this content into either, returns a pool where it can.
 pub(crate) fn pool(view: &StateView, project: &ProjectName, wanted: &str, index: &Index) -> Result<PoolName, Error> {
-    let is_hidden = |name: &PoolName| view.projects.get(project).is_some_and(|p| quota::hides_pool(p, name));
-    let known = |name: &str| PoolName::new(name).ok().filter(|name| view.pools.contains_key(name) && !is_hidden(name));
+    let is_shown = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
+    let (is_disk, owner) = match (&index.config.container, &index.config.volume) {
+        (None, Some(volume)) => (matches!(&*volume.content_type, "block" | "iso"), view.volume_project(project)),
+        _ => (index.kind == "virtual-machine", project.clone()),
+    };
+    let is_open = |pool: &&Pool| is_disk || view.projects.get(&owner).is_none_or(|p| quota::opens_pool(view, p, pool));
+    let known = |name: &str| view.pools.get(&PoolName::new(name).ok()?).filter(is_shown);
     let usual = || {
         let profile = view.profile_of(project, &ProfileName::default_profile())?;
         let root = profile.devices.values().find(|device| device::is_root(device))?;
-        keys::disk::POOL.of(root)
+        view.pools.get(&keys::disk::POOL.of(root)?)
     };
     let found = match wanted {
-        "" => known(&index.pool).or_else(usual),
+        "" => known(&index.pool).or_else(usual).and_then(|first| {
+            [first].into_iter().chain(usual()).chain(view.pools.values()).filter(is_shown).find(is_open)
+        }),
         named => known(named),
     };
-    found.ok_or_else(|| {
+    found.map(|pool| pool.name.clone()).ok_or_else(|| {
         Error::NotFound(if wanted.is_empty() { "Storage pool".into() } else { format!("Storage pool {wanted:?}") })
     })
 }

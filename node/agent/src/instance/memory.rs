@@ -3,6 +3,7 @@
 //! ```text
 //!   stop, shutdown of the host   save, then end the VM            its name is that of the disk's history
 //!   snapshot                     save, take it, then continue        its name is that of the snapshot
+//!   restore, refresh             it is deleted, unless the configuration names it
 //!   start                        the engine continues with it, if its name is known; any other is deleted
 //! ```
 //! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come from
@@ -146,6 +147,18 @@ pub(super) async fn choose(
     // Also if there is only a part, which an agent left that was killed.
     drivers.forget(directory).await?;
     Ok(false)
+}
+
+/// Deletes the memory that a restore or a refresh has just brought with the disk, unless the VM is to resume from it: no
+/// quota would count it. The VM is down, and the job, which the cluster has confirmed, gives the disk a new history.
+pub(super) async fn forget_foreign(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    if instance.spec.kind == Kind::VirtualMachine {
+        let (directory, own) = (spec::vm_disk(ctx, view, instance).await?.state, instance.spec.saved_memory());
+        if own.is_none() || ctx.drivers.saved(&directory).await? != own {
+            ctx.drivers.forget(&directory).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Records whether an instance has saved memory, before the cluster is notified that it `runs` or is down. A failure

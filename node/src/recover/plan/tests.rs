@@ -1,5 +1,5 @@
 use basalt_model::command::{
-    ClusterCommand, InstanceCommand, NetworkCommand, PoolCommand, SnapshotCommand, VolumeCommand,
+    ClusterCommand, InstanceCommand, NetworkCommand, PoolCommand, ProjectCommand, SnapshotCommand, VolumeCommand,
 };
 use basalt_model::instance::{Instance, Intent, Origin, Phase, Placement, Report};
 use basalt_model::network::NetworkKind;
@@ -129,6 +129,29 @@ fn everything_comes_back_with_what_it_needs() {
     assert!(state.volumes.get(&data()).unwrap().is_ready());
     let again = super::plan(&state, &[(A, finds())].into(), false);
     assert!(again.volumes.is_empty(), "it is known now: {again:?}");
+}
+
+#[test]
+fn no_quota_keeps_anything_behind() {
+    let (mut state, mut finds) = (fresh(), finds());
+    state.feature_level = basalt_model::level::LEVEL_10;
+    let safe = basalt_model::pool::Pool { kind: PoolKind::Btrfs, ..testing::pool("safe") };
+    apply(&mut state, &Command::Pool(PoolCommand::Add(safe)));
+    let update = |limit: &str| {
+        let config = map(&[("restricted", "true"), ("limits.disk", limit), ("limits.instances", "0")]);
+        let name = ProjectName::default_project();
+        Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
+    };
+    apply(&mut state, &update("1MiB"));
+    let Subject::Volume { volume, .. } = &mut record(&mut finds.volumes[1]).of else { panic!("not a volume") };
+    volume.config = map(&[("size", "5MiB")]);
+    let plan = plan(&state, &[(A, finds)].into(), false);
+    assert_eq!((&plan.missing, &plan.notes), (&BTreeSet::new(), &Vec::new()));
+    assert!(execute(&mut state, &plan).is_some() && state.volumes.contains_key(&data()));
+    // The project can still be changed, but gets nothing new.
+    apply(&mut state, &update("2MiB"));
+    let new = InstanceCommand::Create(Box::new(testing::instance("new")));
+    assert!(state.apply(&Command::Instance(new)).unwrap_err().to_string().contains("limits."));
 }
 
 #[test]

@@ -4,13 +4,13 @@ mod invariant;
 
 use super::lookup::{alive, find, owned};
 use super::removal::remove;
-use super::run::{accept_report, set_run};
+use super::run::{accept_report, follow_memory, set_run};
 use super::spec::replace_spec;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::InstanceCommand;
 use crate::instance::{Devices, Instance, Intent, Live, Memory, Phase, Placement, Spec};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, keys};
 
 impl Change for InstanceCommand {
@@ -31,7 +31,9 @@ impl Change for InstanceCommand {
             InstanceCommand::SetRun { id, intent, restart, stop, at } => {
                 set_run(state, *id, *intent, *restart, *stop, *at)
             }
-            InstanceCommand::Report { id, report } => accept_report(state, *id, report),
+            InstanceCommand::Report { id, report } => {
+                accept_report(state, *id, report).and_then(|()| follow_memory(state, *id))
+            }
             InstanceCommand::Forget { id, epoch } => forget(state, *id, *epoch),
             InstanceCommand::SetVolatile { id, epoch, set } => {
                 let mut instance = owned(state, *id, *epoch)?;
@@ -41,7 +43,8 @@ impl Change for InstanceCommand {
                         None => instance.spec.config.remove(key),
                     };
                 }
-                Ok(())
+                drop(instance);
+                follow_memory(state, *id)
             }
             InstanceCommand::Restore { id, snapshot, spec, stop } => {
                 super::restore::begin(state, *id, *snapshot, spec, *stop)
@@ -70,7 +73,9 @@ impl Change for InstanceCommand {
                 super::rebuild::begin(state, *id, spec, (*snapshots_too, *at), *expect)
             }
             InstanceCommand::AbortRebuild { id, report } => super::rebuild::abort(state, *id, report),
-            InstanceCommand::Import { instance, snapshots } => super::create::import(state, instance, snapshots),
+            InstanceCommand::Import { instance, snapshots } | InstanceCommand::Recover { instance, snapshots } => {
+                super::create::import(state, instance, snapshots)
+            }
             InstanceCommand::Refresh { id, source, obsolete, expect } => {
                 super::refresh::begin(state, *id, source, obsolete, *expect)
             }
@@ -88,6 +93,7 @@ impl Change for InstanceCommand {
         match self {
             InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
             InstanceCommand::CreateOn { .. } => LEVEL_9,
+            InstanceCommand::Recover { .. } => LEVEL_10,
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }
@@ -119,6 +125,7 @@ impl Change for InstanceCommand {
             InstanceCommand::Create(instance)
             | InstanceCommand::CreateOn { instance, .. }
             | InstanceCommand::Import { instance, .. } => Scope::One(instance.project.clone()),
+            InstanceCommand::Recover { instance, .. } => Scope::Recovered(instance.project.clone()),
             InstanceCommand::Move { plan, .. } | InstanceCommand::MoveRunning { plan, .. } => {
                 Scope::One(plan.project.clone())
             }
@@ -156,6 +163,7 @@ impl Change for InstanceCommand {
         match self {
             InstanceCommand::Create(instance)
             | InstanceCommand::CreateOn { instance, .. }
+            | InstanceCommand::Recover { instance, .. }
             | InstanceCommand::Import { instance, .. } => Some(&instance.spec.devices),
             InstanceCommand::UpdateSpec { spec, .. }
             | InstanceCommand::Restore { spec, .. }

@@ -15,6 +15,7 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, scope: &Scope) 
     match scope {
         Scope::Nothing => Ok(()),
         Scope::One(name) => state.projects.get(name).map_or(Ok(()), one),
+        Scope::Recovered(name) => state.projects.get(name).map_or(Ok(()), |project| restriction::check(state, project)),
         Scope::Stored(name) => {
             // A snapshot or backup of an instance may include volumes of the default project.
             let of_volumes = Some(state.volume_project(name)).filter(|project| project != name);

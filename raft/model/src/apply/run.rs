@@ -92,6 +92,14 @@ pub(super) fn set_run_and_memory(
     Ok(())
 }
 
+/// Keeps the size of saved memory in step with its name, which the owner reports.
+pub(super) fn follow_memory(state: &mut ClusterState, id: InstanceId) -> Outcome {
+    if let Some(config) = state.instances.get(&id).and_then(|found| quota::with_memory_size(state, found)) {
+        find(state, id)?.spec.config = config;
+    }
+    Ok(())
+}
+
 pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &Report) -> Outcome {
     let mut instance = owned(state, id, report.epoch)?;
     if instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost) {

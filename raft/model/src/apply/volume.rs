@@ -14,7 +14,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
@@ -57,6 +57,11 @@ impl Change for VolumeCommand {
 
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
+            VolumeCommand::Create { volume, .. }
+                if volume.origin == Origin::Recovered && state.feature_level >= LEVEL_10 =>
+            {
+                Scope::Recovered(volume.project.clone())
+            }
             VolumeCommand::Create { volume, .. } => Scope::One(volume.project.clone()),
             VolumeCommand::Update { id, .. } => {
                 state.volumes.get(id).map_or(Scope::Nothing, |volume| Scope::One(volume.project.clone()))

@@ -196,4 +196,9 @@ pub enum InstanceCommand {
         instance: Box<Instance>,
         node: NodeId,
     },
+    /// Level 10: like `Import`, for content that is in a pool already. No quota refuses it.
+    Recover {
+        instance: Box<Instance>,
+        snapshots: Vec<Snapshot>,
+    },
 }

@@ -36,12 +36,27 @@ fn has_quota(state: &ClusterState, instance: &Instance) -> bool {
 pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mut Config) {
     if has_quota(state, instance) {
         // A repeated request does not lower the size of what is saved already, or is being saved.
-        let is_saved = instance.run.memory == Memory::Save || instance.spec.saved_memory().is_some();
-        let least = SIZE.of(config).filter(|_| is_saved).unwrap_or(0);
+        let least = SIZE.of(config).unwrap_or(0);
         config.insert(SIZE.to_string(), declared(state, instance, &instance.spec).max(least).to_string());
     } else if state.feature_level >= LEVEL_10 {
         config.remove(SIZE.name());
     }
+}
+
+/// Returns the configuration of an instance, if its size is missing for memory that a host has saved, or is obsolete.
+pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Config> {
+    let config = &instance.spec.config;
+    let has_memory = instance.spec.saved_memory().is_some();
+    let is_missing = has_memory && SIZE.of(config).is_none();
+    // Until the latest request is settled, the save of an earlier one may still be running.
+    let is_obsolete = !has_memory && instance.settled() && instance.run.memory != Memory::Save;
+    let changes = state.feature_level >= LEVEL_10 && (is_missing || is_obsolete && config.contains_key(SIZE.name()));
+    let mut config = changes.then(|| config.clone())?;
+    config.remove(SIZE.name());
+    if has_memory {
+        record_size(state, instance, &mut config);
+    }
+    Some(config)
 }
 
 /// Returns the most bytes of memory that may be saved. `requested` is the spec of the instance or its new snapshot, unless the
@@ -67,7 +82,7 @@ pub(super) fn saved(state: &ClusterState, instance: &Instance) -> u64 {
             let shared = snapshots().filter(|(other, _)| *other == name).map(|(_, size)| size).max();
             size(&instance.spec).saturating_sub(shared.unwrap_or(0))
         }
-        None => 0,
+        None => SIZE.of(&instance.spec.config).unwrap_or(0),
     };
     snapshots().map(|(_, size)| size).fold(own, u64::saturating_add)
 }

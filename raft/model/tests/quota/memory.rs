@@ -65,7 +65,51 @@ fn a_stateful_stop_counts_with_the_size_that_it_was_requested_with() {
     let vm = state.instances.get(&ID).unwrap();
     assert_eq!((used(&state), quota::save_limit(&state, vm, Some(&vm.spec))), (100, Some(90 << 20)));
     state.apply(&run(Intent::Running, Memory::Forget)).unwrap();
+    report(&mut state, Phase::Running, None);
     assert_eq!(used(&state), 10);
+}
+
+/// Settles the latest request like the owner, which first records the name of the saved memory.
+fn report(state: &mut ClusterState, phase: Phase, memory: Option<Uuid>) {
+    let vm = state.instances.get(&ID).unwrap();
+    let (generation, request) = (vm.generation, vm.run.request);
+    let report = Report { epoch: EPOCH, generation, phase, made: true, request, reason: None, at: AT };
+    let set = [("volatile.last_state.memory".to_owned(), memory.map(|name| name.to_string()))].into();
+    for command in
+        [InstanceCommand::SetVolatile { id: ID, epoch: EPOCH, set }, InstanceCommand::Report { id: ID, report }]
+    {
+        state.apply(&Command::Instance(command)).unwrap();
+    }
+}
+
+#[test]
+fn a_save_that_may_be_running_keeps_its_size() {
+    let mut state = running(LEVEL_10, "110MiB");
+    let stop = |memory| run(Intent::Stopped, memory);
+    for command in
+        [stop(Memory::Save), stop(Memory::Usual), size_state("1MiB"), stop(Memory::Save), stop(Memory::Usual)]
+    {
+        state.apply(&command).unwrap();
+        assert_eq!(used(&state), 110, "{command:?}");
+    }
+    report(&mut state, Phase::Stopped, Some(Uuid::max()));
+    assert_eq!(used(&state), 110);
+}
+
+#[test]
+fn memory_that_a_host_saves_counts_with_the_size_at_that_time() {
+    let mut state = running(LEVEL_10, "110MiB");
+    for command in [size_state("1MiB"), run(Intent::Stopped, Memory::Save)] {
+        state.apply(&command).unwrap();
+    }
+    report(&mut state, Phase::Stopped, Some(Uuid::max()));
+    state.apply(&run(Intent::Running, Memory::Usual)).unwrap();
+    report(&mut state, Phase::Running, None);
+    state.apply(&size_state("200MiB")).unwrap();
+    assert_eq!(used(&state), 10);
+    report(&mut state, Phase::Stopped, Some(Uuid::max()));
+    state.apply(&size_state("1MiB")).unwrap();
+    assert_eq!(used(&state), 210);
 }
 
 #[test]

@@ -77,6 +77,10 @@ pub(super) async fn perform(
         }
         HostStep::Volume(VolumeStep::RunJob(number)) => {
             volume::run_job(ctx, Volume::root(view, instance), number).await?;
+            // The job has succeeded in any case, and the next start deletes it, too.
+            if let Err(why) = memory::forget_foreign(ctx, view, instance).await {
+                tracing::warn!(instance = %instance.name, %why, "cannot delete saved memory that it will not use");
+            }
             spec::went_back(ctx, wanted).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
