@@ -151,7 +151,7 @@ fn an_export_is_imported_with_its_own_volumes() {
 }
 
 #[test]
-fn nobody_gains_access_in_a_pool_without_acls() {
+fn nobody_gains_access_without_acls_on_zfs() {
     require!(facility::testbed().or_else(facility::zfs).or_else(facility::btrfs));
     require!(Path::new("/dev/zfs").exists().then(|| "ZFS has ACLs here".to_owned()));
     let bed = Testbed::cluster(&Options { storage: "zfs".into(), ..Options::fake(1) }).unwrap();
