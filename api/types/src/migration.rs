@@ -61,7 +61,7 @@ pub struct Plan {
     /// does not run on while it is moved, or if that is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downtime_ms: Option<u64>,
-    /// Estimated bytes that the move would send for its root volume, its attached volumes and their snapshots.
+    /// Estimated bytes that the move would send: its volumes, their snapshots, and the memory of a VM that migrates live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
 }

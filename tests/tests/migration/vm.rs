@@ -74,6 +74,11 @@ fn a_vm_keeps_its_memory() {
     let bed = counting(true).unwrap();
     let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
     let (api, before) = (first.api(), counted(first).unwrap());
+    let plan = first.basalt(&["move", "v1", "--target", &second.name, "--plan"]).unwrap();
+    let size: u64 = plan.lines().find_map(|line| line.strip_prefix("size: ")?.parse().ok()).expect(&plan);
+    let memory = api.get("/1.0/instances/v1").unwrap()["config"]["limits.memory"].as_str().unwrap().to_owned();
+    let memory = memory.strip_suffix("MiB").unwrap().parse::<u64>().unwrap() << 20;
+    assert!((memory..2 * memory).contains(&size), "the plan has the memory and the small disks: {plan}");
     let moved = relocate(&api, "v1", &second.name, None).unwrap();
     let down = moved["metadata"]["downtime_ms"].as_u64().unwrap_or_else(|| panic!("{moved}"));
     println!("the VM was paused for {down} ms");

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_model::instance::Instance;
+use basalt_model::instance::{Instance, VM_MEMORY};
+use basalt_model::keys::instance::LIMITS_MEMORY;
 use basalt_model::volume::CustomVolume;
-use basalt_model::{ClusterState, InstanceId, PoolName, VolumeId};
+use basalt_model::{ClusterState, InstanceId, NodeId, PoolName, VolumeId};
 use basalt_scheduler::{Choice, choice, migration_id};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
@@ -85,7 +86,15 @@ async fn sized(call: &Call, moved: Moved<'_>, plan: wire::Plan, deadline: Instan
     };
     // An expired timeout still polls once, which would start the scan.
     let size = if Instant::now() < deadline { timeout_at(deadline, estimate).await.ok().flatten() } else { None };
-    wire::Plan { size: size.or(plan.size), ..plan }
+    let memory = if plan.guest == wire::Guest::Runs { memory(&call.view, instance, from) } else { 0 };
+    wire::Plan { size: size.or(plan.size).map(|disks| disks.saturating_add(memory)), ..plan }
+}
+
+/// Returns the size of a VM's memory. All of it counts, since a guest soon fills what is free with its page cache.
+fn memory(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
+    let limit = LIMITS_MEMORY.read(state.config_value(&instance.project, &instance.spec, LIMITS_MEMORY.name()));
+    let host = state.members.get(&owner).map_or(0, |member| member.announced.memory);
+    limit.map_or(VM_MEMORY, |limit| limit.on_host(host))
 }
 
 /// Returns what the move would do.
