@@ -263,7 +263,7 @@ async fn a_restore_gets_its_own_volumes_or_leaves_nothing() {
     let count = || (world.state().instances.values().count(), world.state().volumes.len());
     let before = count();
     let failed = client.fails(client.post(&stored, json!({"name": "new"})).await).await;
-    assert!(failed.contains("storage volume new-damaged"), "{failed}");
+    assert!(failed.contains("storage volume default/damaged of device more"), "{failed}");
     assert_eq!(count(), before);
 }
 
