@@ -15,7 +15,6 @@
 //! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are only
 //! made of a tree without an unfinished move ([`recover`]).
 
-pub(crate) mod acl;
 mod capability;
 mod foreign;
 mod journal;
@@ -29,7 +28,7 @@ use serde::{Deserialize, Serialize};
 pub use foreign::{IdRange, Ids, translate};
 
 use crate::Error;
-use crate::confined::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit, acl};
 
 const STATE: &str = "idmap.json";
 

@@ -8,6 +8,7 @@
 //! Absolute paths and `..` are refused with `InvalidInput` before the kernel is asked; a symbolic link in the path is
 //! `ELOOP`. All calls block; use them from a blocking task.
 
+pub mod acl;
 mod chroot;
 mod node;
 mod walk;

@@ -12,8 +12,8 @@ use rustix::fs::{FallocateFlags, copy_file_range};
 use rustix::io::Errno;
 
 use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
-use crate::confined::{Node, NodeKind, Tree};
-use crate::shift::{Ids, acl};
+use crate::confined::{Node, NodeKind, Tree, acl};
+use crate::shift::Ids;
 use crate::{sparse, transfer};
 
 /// Where the changes are made.

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use tar::Header;
 
-use crate::shift::acl;
+use crate::confined::acl;
 
 const BLOCK: usize = 512;
 const NAME: usize = 100;
@@ -249,6 +249,12 @@ mod tests {
         for name in names {
             assert_eq!(xattr::get(directory.path().join("shared"), name).unwrap().as_ref(), Some(&acl), "{name}");
         }
+        // Without `--xattrs`, its own archive has them only as text.
+        let tar = Invocation::new("tar").args(["--acls", "-c", "shared"]).directory(directory.path());
+        let packed = HostRunner.run(tar).await.unwrap().stdout;
+        let mut read = crate::image::tarball::TarReader::new(&packed[..]).next_member().unwrap().unwrap().xattrs;
+        read.sort();
+        assert_eq!(read, names.map(|name| (name.into(), acl.clone())));
     }
 
     /// LXD and Incus unpack archives with it.

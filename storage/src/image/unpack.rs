@@ -23,8 +23,7 @@ use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
 use super::{ImageFiles, Job, metadata, qcow2, reserve, squashfs};
-use crate::confined::{NodeKind, Tree};
-use crate::shift::acl;
+use crate::confined::{NodeKind, Tree, acl};
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.

@@ -3,6 +3,7 @@
 use std::io;
 
 use super::bad;
+use crate::confined::acl;
 
 const XATTR: &str = "SCHILY.xattr.";
 
@@ -65,7 +66,14 @@ impl Records {
 
     pub(super) fn xattrs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let named = self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix(XATTR.as_bytes())?, value)));
-        named.map(|(name, value)| (unescaped(name), value.clone())).collect()
+        let mut xattrs: Vec<_> = named.map(|(name, value)| (unescaped(name), value.clone())).collect();
+        // An attribute is exact, while the text of its ACL may name users.
+        for (name, value) in self.0.iter().rev().filter_map(|(key, value)| acl::from_pax_record(key, value)) {
+            if xattrs.iter().all(|(known, _)| *known != name) {
+                xattrs.push((name, value));
+            }
+        }
+        xattrs
     }
 }
 

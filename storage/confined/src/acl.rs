@@ -1,7 +1,7 @@
 //! POSIX ACLs as extended attributes: a version, then entries of tag, permissions and id.
 
 /// The attributes that hold an ACL.
-pub(super) const NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+pub const NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 const VERSION: [u8; 4] = [2, 0, 0, 0];
 const OWNER: u16 = 0x01;
@@ -12,7 +12,7 @@ const MASK: u16 = 0x10;
 const OTHER: u16 = 0x20;
 
 /// The ACL with translated ids; `None` if nothing changes, or if the format is unknown.
-pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
+pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     let entries = value.strip_prefix(&VERSION)?;
     if entries.len() % 8 != 0 {
         return None;
@@ -30,7 +30,7 @@ pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
 
 /// The bits that a mode may keep if this attribute cannot be stored, so that nobody gains access. With an access ACL, the
 /// group bits of a mode are its mask, and a named entry may deny what the group or others are allowed.
-pub(crate) fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
+pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
     if name != NAMES[0].as_bytes() {
         return 0o7777;
     }
@@ -43,7 +43,7 @@ pub(crate) fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
 }
 
 /// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
-pub(crate) fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let which = name.strip_prefix(b"system.posix_acl_")?;
     let line = |entry: &[u8]| {
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
@@ -63,9 +63,62 @@ pub(crate) fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)
     Some(([b"SCHILY.acl.", which].concat(), text?.into_bytes()))
 }
 
+/// The attribute for the ACL in a pax record. `None` for any other record, and for an ACL that cannot be parsed.
+pub fn from_pax_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let name = [b"system.posix_acl_", key.strip_prefix(b"SCHILY.acl.")?].concat();
+    // LXD and Incus store the attribute itself there, and tar programs a text.
+    let acl = if value.starts_with(&VERSION) { value.to_vec() } else { parse(std::str::from_utf8(value).ok()?)? };
+    NAMES.iter().any(|known| known.as_bytes() == name).then_some((name, acl))
+}
+
+/// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that wrote
+/// it, so its entry is left out.
+fn parse(text: &str) -> Option<Vec<u8>> {
+    let mut entries = Vec::new();
+    let lines = text.lines().filter_map(|line| line.split('#').next());
+    for entry in lines.flat_map(|line| line.split(',')).map(str::trim).filter(|entry| !entry.is_empty()) {
+        let fields: Vec<&str> = entry.split(':').collect();
+        let [tag, qualifier, rights, ref id @ ..] = fields[..] else { return None };
+        let tag = match (tag, qualifier.is_empty()) {
+            ("user" | "u", true) => OWNER,
+            ("user" | "u", false) => USER,
+            ("group" | "g", true) => OWNING_GROUP,
+            ("group" | "g", false) => GROUP,
+            ("mask" | "m", true) => MASK,
+            ("other" | "o", true) => OTHER,
+            _ => return None,
+        };
+        let id = if qualifier.is_empty() { Ok(u32::MAX) } else { id.first().unwrap_or(&qualifier).parse() };
+        let may = |letter, bit: u16| if rights.contains(letter) { bit } else { 0 };
+        entries.extend(id.map(|id| (tag, id, may('r', 4) | may('w', 2) | may('x', 1))));
+    }
+    // The kernel accepts only this order.
+    entries.sort_unstable();
+    let bytes = |(tag, id, rights): &(u16, u32, u16)| {
+        [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat()
+    };
+    (!entries.is_empty()).then(|| VERSION.into_iter().chain(entries.iter().flat_map(bytes)).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pax_records_are_read_as_each_program_writes_them() {
+        let text = "user::rw-\nuser:1234:r--\ngroup::---\nmask::r--\nother::---\n";
+        let read = |value: &[u8]| from_pax_record(b"SCHILY.acl.access", value);
+        let (name, acl) = read(text.as_bytes()).unwrap();
+        assert_eq!(pax_record(&name, &acl).unwrap().1, text.as_bytes());
+        for other in [
+            &acl[..],
+            b"user::rw-,group::---,other::---,user:joe:r--:1234,mask::r--",
+            b"u::rw\r\nu:1234:r #effective:r\r\ng::-\r\ng:staff:r\r\nm::r\r\no::-",
+        ] {
+            assert_eq!(read(other), Some((name.clone(), acl.clone())));
+        }
+        assert_eq!([read(b""), read(b"owner@:rw"), from_pax_record(b"SCHILY.acl.ace", &acl)], [None, None, None]);
+    }
 
     #[test]
     fn nobody_gains_access_without_the_acl() {
