@@ -33,7 +33,8 @@ fn options(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> I
 /// Whether the command may mount a dataset.
 pub(super) fn may_mount(command: &Invocation) -> bool {
     let verb = command.args.first().map(String::as_str);
-    matches!(verb, Some("mount" | "set" | "inherit" | "rename" | "rollback" | "import"))
+    // zfs-fuse mounts a new clone even with `canmount=noauto`.
+    matches!(verb, Some("mount" | "clone" | "set" | "inherit" | "rename" | "rollback" | "import"))
 }
 
 /// Tests whether ZFS answers.
@@ -303,5 +304,11 @@ mod tests {
             std::fs::write(path, &found).unwrap();
         }
         assert_eq!(found, std::fs::read_to_string(path).unwrap());
+    }
+
+    #[test]
+    fn clones_wait_for_other_mounts() {
+        let view = Dataset { name: "p/views/v".into(), mount: "/pool/views/v".into() };
+        assert!(may_mount(&clone("p/instances/i@snap-s", &view, &[])));
     }
 }
