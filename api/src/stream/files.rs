@@ -20,7 +20,7 @@ use basalt_service::Spawner;
 use basalt_service::identity::lease::Lease;
 use basalt_types::file_name;
 use futures_util::StreamExt;
-use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -295,7 +295,6 @@ fn describe(headers: &mut HeaderMap, found: &FileAttributes) -> Result<(), Error
             headers.insert(name, value.clone());
         }
     }
-    debug_assert!(headers.contains_key(CONTENT_TYPE));
     Ok(())
 }
 

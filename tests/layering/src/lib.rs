@@ -200,6 +200,21 @@ fn every_crate_inherits_the_lints_and_has_a_head() {
     assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
+#[test]
+fn crates_that_need_debug_assertions_have_them() {
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest");
+    let needs_them = |file: &PathBuf| {
+        let code = code(file);
+        let signs = ["debug_assert!", "debug_assert_", "debug_assertions)", "unsafe_code"];
+        signs.iter().any(|sign| code.contains(sign))
+    };
+    for (directory, (name, _)) in workspace_crates() {
+        let is_needed =
+            name != env!("CARGO_PKG_NAME") && sources(&root().join(directory).join("src")).iter().any(needs_them);
+        assert_eq!(manifest.contains(&format!("\n{name}.debug-assertions = true")), is_needed, "{name} in Cargo.toml");
+    }
+}
+
 /// Clients of the API, which write configuration keys as users' programs do.
 const CLIENTS: &[&str] = &["api/cli", "api/client", "tests"];
 
