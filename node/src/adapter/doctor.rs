@@ -75,7 +75,10 @@ impl Doctor for NodeDoctor {
             checkup.add("firewall", []);
             checkup.add("networks", found);
         }
-        checkup.findings.extend(keys.unwrap_or_default());
+        checkup.findings.extend(keys.unwrap_or_else(|_| {
+            let what = "the keys and logins of backup targets cannot be read in time";
+            vec![Finding::new(ERROR, "backups", what, "check the disk of `backup_keys` in basaltd.toml")]
+        }));
         checkup
     }
 
