@@ -245,6 +245,16 @@ impl Switch {
         }
     }
 
+    /// Has the daemon confirm its configuration, which shows that both it and its database work.
+    ///
+    /// # Errors
+    /// The switch cannot be reached, or does not confirm before the deadline.
+    pub async fn probe(&self, deadline: Duration) -> Result<(), Error> {
+        let nothing = |_: &Tables| Ok(vec![Operation::select("Open_vSwitch", Vec::new(), &["cur_cfg"])]);
+        let number = self.change("probe it", nothing).await?;
+        self.applied(number.unwrap_or_default(), deadline).await
+    }
+
     async fn tables(&self, doing: &'static str) -> Result<Arc<Tables>, Error> {
         self.watch().loaded(LOAD).await.map_err(|source| Error::Session { doing, source })
     }

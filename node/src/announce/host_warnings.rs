@@ -1,6 +1,6 @@
 //! Warnings about this host, recorded and resolved by the member itself: one that lists everything the host cannot do,
 //! one for each network that another firewall on the host blocks, and those about the disks of its storage pools, about its
-//! standby copies, and about limits that its kernel discards.
+//! standby copies, about its Open vSwitch, and about limits that its kernel discards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +59,8 @@ pub struct HostWarnings {
     /// Whether its kernel discards soft limits on memory.
     pub discards_soft_limits: bool,
     pub networks: Arc<Networks>,
+    /// Why Open vSwitch does not work.
+    pub switch: watch::Receiver<Option<String>>,
     /// Pools that were looked at.
     pub pools: watch::Receiver<BTreeMap<PoolName, Health>>,
     /// Standby copies that are too old.
@@ -138,8 +140,8 @@ impl HostWarnings {
     ) -> BTreeMap<Cause, String> {
         let cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
         let mut causes = BTreeMap::new();
-        if let Some(member) = view.members.get(&self.me).filter(|_| !self.missing_facilities.is_empty()) {
-            let entity = format!("/1.0/cluster/members/{}", member.name);
+        let member = view.members.get(&self.me).map(|member| format!("/1.0/cluster/members/{}", member.name));
+        if let Some(entity) = member.clone().filter(|_| !self.missing_facilities.is_empty()) {
             causes.insert(cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
         }
         if self.discards_soft_limits {
@@ -155,8 +157,9 @@ impl HostWarnings {
                 (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
             };
             causes.extend(blocked.into_iter().flatten().map(network));
-        }
-        if view.feature_level >= LEVEL_9 {
+            if let Some((entity, why)) = member.zip(self.switch.borrow().clone()) {
+                causes.insert(cause(Kind::NetworkFailure, entity), why);
+            }
             for (name, health) in pools {
                 let Some(pool) = view.pools.get(name) else { continue };
                 let reported = reported(health, grow::command(view, pool, self.me)).into_iter();
@@ -232,6 +235,7 @@ mod tests {
             missing_facilities,
             discards_soft_limits: false,
             networks,
+            switch: watch::channel(None).1,
             pools,
             copies,
             clock,
@@ -282,6 +286,7 @@ mod tests {
             missing_facilities,
             discards_soft_limits: false,
             networks,
+            switch: watch::channel(None).1,
             pools,
             copies,
             clock,

@@ -218,14 +218,17 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
         missing_facilities,
         discards_soft_limits,
         networks: telemetry.networks.clone(),
+        switch: overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.fault()),
         pools: pools.health(),
         copies: pools.copies.late(),
         clock,
     };
     supervisor.spawn("host warnings", OnExit::Fatal, warnings.run(shutdown.clone()));
     if let Some(overlay) = overlay {
-        let shutdown = shutdown.clone();
-        supervisor.spawn("chassis", OnExit::Fatal, async move { overlay.run(shutdown).await });
+        let (cluster, shutdown) = (cluster.clone(), shutdown.clone());
+        supervisor.spawn("chassis", OnExit::Fatal, async move {
+            tokio::join!(overlay.run(shutdown.clone()), overlay.watch_health(&*cluster, shutdown));
+        });
     }
     let records = Records::new(me, cluster.clone(), pools.clone());
     supervisor.spawn("records of volumes", OnExit::Fatal, records.run(shutdown.clone()));

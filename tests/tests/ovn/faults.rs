@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use basalt_tests::testbed::Node;
 use basalt_tests::{facility, host, require, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::world::{SECOND, TIMEOUT, World};
 
@@ -65,6 +65,16 @@ fn another_gateway_takes_over() {
     wait::until_true("the database has another gateway", TIMEOUT, || Ok(active_gateway(&world)? != gateway)).unwrap();
     // The tunnels detect the failure within 5 s; the rest is a margin for a busy host.
     assert!(outage < 40 * SECOND, "{outage:?}");
+
+    let reported = || -> anyhow::Result<Vec<String>> {
+        let all: Vec<Value> = serde_json::from_str(&world.first().basalt(&["query", "/1.0/warnings?recursion=1"])?)?;
+        let is_open =
+            |one: &&Value| one["status"] == "new" && one.to_string().contains("Open vSwitch does not respond");
+        Ok(all.iter().filter(is_open).map(|one| one["location"].as_str().unwrap().to_owned()).collect())
+    };
+    wait::until_true("the dead switch is reported", TIMEOUT, || Ok(reported()? == [gateway.clone()])).unwrap();
+    world.bed.nodes[at].switch().unwrap().up().unwrap();
+    wait::until_true("the warning is resolved", TIMEOUT, || Ok(reported()?.is_empty())).unwrap();
 }
 
 /// Name of the node that is the gateway now.
@@ -212,9 +222,9 @@ fn keys(world: &World) -> Vec<String> {
     let of = |table: &&str| {
         let central = world.bed.central().unwrap();
         let text = central.nbctl(&["--format=json", "--columns=external_ids", "list", table]).unwrap();
-        let rows: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let rows: Value = serde_json::from_str(&text).unwrap();
         let rows = rows["data"].as_array().unwrap().clone();
-        let key = |row: &serde_json::Value| {
+        let key = |row: &Value| {
             let pairs = row[0][1].as_array()?;
             Some(pairs.iter().find(|pair| pair[0] == "basalt_key")?[1].as_str()?.to_owned())
         };

@@ -23,6 +23,7 @@
 
 mod chassis;
 pub mod config;
+mod health;
 mod lost_ports;
 mod uplink;
 
@@ -66,13 +67,15 @@ pub struct Overlay {
     host: Arc<Host>,
     runner: Arc<dyn CommandRunner>,
     chassis: watch::Sender<Option<String>>,
+    fault: watch::Sender<Option<String>>,
     created: Instant,
 }
 
 impl Overlay {
     /// Creates the value; nothing is done before [`Overlay::run`] or a pass of the agent.
     pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
-        Overlay { switch, options, host, runner, chassis: watch::Sender::new(None), created: Instant::now() }
+        let (chassis, fault) = (watch::Sender::new(None), watch::Sender::new(None));
+        Overlay { switch, options, host, runner, chassis, fault, created: Instant::now() }
     }
 
     /// Returns the name of this host in OVN, once the switch has reported it.

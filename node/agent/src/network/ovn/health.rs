@@ -1,0 +1,48 @@
+//! Detects a dead Open vSwitch. Its database still answers without ovs-vswitchd, and shows every port as attached.
+
+use std::time::Duration;
+
+use basalt_model::Cluster;
+use basalt_model::network::NetworkKind;
+use basalt_runtime::{Shutdown, chain};
+use tokio::sync::watch;
+
+use super::Overlay;
+
+/// Time between probes, each of which is a write to the switch's database.
+const PERIOD: Duration = Duration::from_secs(15);
+/// Longer than a restart of the switch.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+impl Overlay {
+    /// Returns why the switch does not work, with the remedy; `None` if it works or is not needed.
+    pub fn fault(&self) -> watch::Receiver<Option<String>> {
+        self.fault.subscribe()
+    }
+
+    /// Keeps [`Overlay::fault`] current until shutdown.
+    pub async fn watch_health(&self, cluster: &dyn Cluster, shutdown: Shutdown) {
+        let probing = async {
+            loop {
+                self.fault.send_replace(self.probe(cluster).await);
+                tokio::time::sleep(PERIOD).await;
+            }
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = probing => {}
+        }
+    }
+
+    async fn probe(&self, cluster: &dyn Cluster) -> Option<String> {
+        let is_chassis = self.options.encap_address.is_some() || self.chassis.borrow().is_some();
+        if !is_chassis || !cluster.view().networks.values().any(|network| network.kind == NetworkKind::Ovn) {
+            return None;
+        }
+        let error = self.switch.probe(DEADLINE).await.err()?;
+        tracing::warn!(error = chain(&error), "the host's switch does not respond");
+        let why = "Open vSwitch does not respond, so this member's guests have no connection to OVN networks: run \
+                   `systemctl restart openvswitch-switch` there";
+        Some(why.to_owned())
+    }
+}
