@@ -5,6 +5,7 @@ mod clash;
 mod complete;
 mod failover_without_standby;
 mod fixed_address;
+mod imposed;
 pub mod lost_interface;
 mod nat;
 pub mod root_disk;

@@ -127,7 +127,10 @@ async fn a_new_restricted_project_filters_its_interfaces() {
         let (client, tenant) = (world.client(), tenant(&world, config).await);
         let devices = json!({"eth0": {"type": "nic", "network": "basaltbr0", "security.mac_filtering": "false"}});
         let body = json!({"name": "a", "source": {"type": "none"}, "devices": devices});
-        client.done(tenant.post("/1.0/instances?project=lab", body).await).await;
+        let answer = tenant.post("/1.0/instances?project=lab", body).await;
+        let warnings = format!("{:?}", answer.headers);
+        assert_eq!(warnings.contains("security.mac_filtering of eth0 stays on"), filters == "true", "{warnings}");
+        client.done(answer).await;
         // A preseed names only its own keys.
         let preseed = json!({"config": {"restricted": "true", "features.profiles": "false"}});
         client.put("/1.0/projects/lab", preseed).await.ok();

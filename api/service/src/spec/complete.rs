@@ -13,8 +13,8 @@ use basalt_types::{Devices, Map};
 use rand::Rng;
 
 use super::{
-    changed, clash, failover_without_standby, fixed_address, invalid_device, nat, new_values, own_places, root_disk,
-    taken_port, vm,
+    changed, clash, failover_without_standby, fixed_address, imposed, invalid_device, nat, new_values, own_places,
+    root_disk, taken_port, vm,
 };
 use crate::error::Error;
 
@@ -68,6 +68,7 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     }
     all.extend(clash::warning(state, project, spec, present.map(|present| &present.spec)));
     all.extend(present.and_then(|present| vm::warning(state, spec, present)));
+    all.extend(imposed::warnings(state, project, spec, devices));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
     all.extend(fixed_address::warnings(state, project, spec, present));
     all.extend(present.map(|present| failover_without_standby::gaps(state, spec, present)).unwrap_or_default());
