@@ -8,6 +8,7 @@
 //!                               tables basalt_vx_NAME    (what may enter and leave the tunnel between the members)
 //!                               dnsmasq                  (outlives the agent)
 //! PortRules  --ensure_ports--->  table bridge basalt_ports (what guests may send and receive)
+//!                               table inet basalt__direct (the same without a bridge)
 //! Translation --ensure_translations--> table inet basalt__proxies (ports of this host that lead to guests)
 //! state_dir/NAME/               marker, leases, static hosts, what was loaded last
 //! ```
@@ -41,6 +42,7 @@ mod spec;
 mod state;
 mod sysctl;
 mod table;
+mod unbridged;
 
 pub use deletions::TableDeletions;
 pub use dnsmasq::lease::Lease;
@@ -52,3 +54,4 @@ pub use netns::netns_addresses;
 pub use ports::{PortRules, Source};
 pub use proxy_nat::Translation;
 pub use spec::{AclPolicy, AclRule, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict};
+pub use unbridged::Unbridged;

@@ -16,7 +16,7 @@ use basalt_runtime::CommandRunner;
 
 use crate::state::State;
 use crate::table::{Table, chain, hooked};
-use crate::{Error, HwAddr, IfName};
+use crate::{Error, HwAddr, IfName, Unbridged, unbridged};
 
 const NAME: &str = "basalt_ports";
 /// Two of the largest packets that a guest hands over, in bytes. The kernel adds one second's worth: that much can pass
@@ -34,6 +34,8 @@ pub struct PortRules {
     pub source: Option<Source>,
     /// Whether it is cut off from other isolated interfaces.
     pub isolated: bool,
+    /// `None` for a port of a bridge.
+    pub unbridged: Option<Unbridged>,
 }
 
 /// Allowed source addresses of a guest.
@@ -51,7 +53,8 @@ pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[P
     let of = IfName::new(NAME).expect("the table's name is a valid interface name");
     state.create()?;
     let table = Table { family: "bridge", name: of.to_string(), state, of: &of };
-    table.ensure(runner, &chains(ports)).await
+    table.ensure(runner, &chains(ports)).await?;
+    unbridged::ensure(runner, &state.part("unbridged"), ports).await
 }
 
 fn chains(ports: &[PortRules]) -> Vec<String> {
@@ -163,7 +166,13 @@ mod tests {
     use super::*;
 
     fn port(name: &str) -> PortRules {
-        PortRules { name: IfName::new(name).unwrap(), rates: Rates::default(), source: None, isolated: false }
+        PortRules {
+            name: IfName::new(name).unwrap(),
+            rates: Rates::default(),
+            source: None,
+            isolated: false,
+            unbridged: None,
+        }
     }
 
     #[test]

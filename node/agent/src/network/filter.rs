@@ -3,11 +3,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use basalt_model::device::{Device, Nic, Rates};
+use basalt_model::device::{Device, Nic, Parent, Rates};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind, eui64};
 use basalt_model::{ClusterState, Mac, NetworkName};
-use basalt_net::{HwAddr, IfName, NicAcl, PortRules, Source};
+use basalt_net::{HwAddr, IfName, NicAcl, PortRules, Source, Unbridged};
 
 use super::acl;
 use crate::device::nic;
@@ -49,11 +49,16 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
         ipv4: (filter.ipv4 || guarded).then_some(ipv4),
         ipv6: (filter.ipv6 || guarded).then_some(ipv6),
     });
-    if rates == Rates::default() && source.is_none() && !filter.isolated {
+    let unbridged = match device.parent {
+        Parent::PointToPoint => Some(Unbridged::PointToPoint),
+        Parent::Routed(_) => Some(Unbridged::Routed),
+        Parent::Network(_) | Parent::Bridge(_) | Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) => None,
+    };
+    if rates == Rates::default() && source.is_none() && !filter.isolated && unbridged.is_none() {
         return None;
     }
     let name = IfName::new(nic::host_interface(instance.id, name)).ok()?;
-    Some(PortRules { name, rates, source, isolated: filter.isolated })
+    Some(PortRules { name, rates, source, isolated: filter.isolated, unbridged })
 }
 
 /// Returns the interfaces of an instance that have ACLs of their own, with their networks.

@@ -1,11 +1,11 @@
 //! Rules for guest interfaces, with real packets between namespaces.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use basalt_model::device::{Rates, Vlans};
-use basalt_net::{BridgeSpec, Error, Host, HwAddr, PortRules, Source};
+use basalt_net::{BridgeSpec, Error, Host, HwAddr, PortRules, Source, Unbridged};
 
 use crate::bed::{Guest, TestBed, in_namespace, out, try_out};
 use crate::{name, spec};
@@ -34,7 +34,7 @@ async fn pair(bed: &TestBed) -> (Host, Guest, Guest) {
 }
 
 fn port(of: &str) -> PortRules {
-    PortRules { name: name(of), rates: Rates::default(), source: None, isolated: false }
+    PortRules { name: name(of), rates: Rates::default(), source: None, isolated: false, unbridged: None }
 }
 
 /// Throughput from one guest to the other in bits per second, over three seconds; the burst is at most a third of it.
@@ -176,6 +176,43 @@ fn isolated_guests_reach_the_host_only() {
         assert!(pings("10.83.7.12"), "the other one is not isolated");
         host.ensure_ports(&[alone("v1"), alone("v2")]).await.unwrap();
         assert!(!pings("10.83.7.12") && pings("10.83.7.1"));
+    });
+}
+
+#[test]
+fn a_guest_without_a_bridge_neither_routes_for_the_host_nor_forges_addresses() {
+    const ADVERTISE: &str = "import socket as s
+out = s.socket(s.AF_INET6, s.SOCK_RAW, s.IPPROTO_ICMPV6)
+out.setsockopt(s.IPPROTO_IPV6, s.IPV6_MULTICAST_HOPS, 255)
+out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nametoindex('eth0')))";
+    in_namespace(async || {
+        let (bed, script) = (TestBed::new(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&script, ADVERTISE).unwrap();
+        let (host, guest) = (bed.host(), Guest::new("v1", ONE));
+        out("ip link set v1 up");
+        out("ip addr add fd83:8::1/64 dev v1 nodad");
+        guest.run("ip link set eth0 up");
+        for address in ["fe80::2", "fd83:8::2", "fd83:9::2"] {
+            guest.run(&format!("ip addr add {address}/64 dev eth0 nodad"));
+        }
+        let receiver = UdpSocket::bind("[::]:5001").unwrap();
+        receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let sender = |address: &'static str| guest.inside(move || UdpSocket::bind((address, 0)).unwrap());
+        let (own, forged) = (sender("fd83:8::2"), sender("fd83:9::2"));
+        let send = |from: &UdpSocket, bytes: usize| from.send_to(&vec![0; bytes], "[fd83:8::1]:5001").unwrap();
+        let receive = || receiver.recv(&mut [0; 8]).unwrap();
+        for (unbridged, forges, routes) in
+            [(Some(Unbridged::Routed), false, false), (Some(Unbridged::PointToPoint), true, false), (None, true, true)]
+        {
+            host.ensure_ports(&[PortRules { unbridged, ..port("v1") }]).await.unwrap();
+            // This resolves the neighbour, so that later packets arrive in order.
+            assert_eq!(send(&own, 1), receive());
+            guest.run(&format!("python3 {}", script.path().display()));
+            send(&forged, 2);
+            send(&own, 1);
+            assert_eq!(std::iter::repeat_with(receive).take_while(|bytes| *bytes != 1).count(), usize::from(forges));
+            assert_eq!(out("ip -6 route show default").contains("v1"), routes, "{unbridged:?}");
+        }
     });
 }
 
