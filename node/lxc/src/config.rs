@@ -163,7 +163,7 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
         None => return Err(Error::Unsupported("an unprivileged container needs an id map".into())),
     }
     // In a privileged container these control the host's kernel, otherwise the container's own namespaces.
-    let kernel = if container.privileged && !container.nesting { "mixed" } else { "rw" };
+    let kernel = if container.privileged { "mixed" } else { "rw" };
     out.set("lxc.mount.auto", &format!("proc:{kernel} sys:{kernel} cgroup:mixed"))?;
     let own = lxcfs::files(&host.lxcfs);
     if container.nesting || (!container.privileged && !own.is_empty()) {

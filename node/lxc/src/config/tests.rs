@@ -313,6 +313,8 @@ fn privileged_nested_shifted() {
         assert!(lines.iter().any(|has| has == line), "{line} in {lines:#?}");
     }
     assert!(text(&guest, &host(unified())).contains("lxc.cgroup2.devices.deny = a"));
+    container(&mut guest).nesting = true;
+    assert!(text(&guest, &host(unified())).contains("proc:mixed sys:mixed"));
 }
 
 #[test]
