@@ -40,6 +40,8 @@ pub struct Layout {
     v2: Option<(PathBuf, BTreeSet<String>)>,
     /// Sizes of the huge pages that this kernel can have, in KiB.
     hugepages: BTreeSet<u64>,
+    /// Whether version 2 can limit swap.
+    limits_swap: bool,
 }
 
 impl Layout {
@@ -49,6 +51,9 @@ impl Layout {
         if let Some((mount, controllers)) = &mut layout.v2 {
             let names = std::fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
+            // The root has no such file.
+            let has_limit = |group: std::fs::DirEntry| group.path().join("memory.swap.max").exists();
+            layout.limits_swap = std::fs::read_dir(mount)?.flatten().any(has_limit);
             if !layout.v1.is_empty() {
                 // LXC sets no limits on version 2 while version 1 is mounted, too, and only its guests have this one.
                 controllers.remove("hugetlb");

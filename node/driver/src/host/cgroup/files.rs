@@ -104,7 +104,8 @@ impl<'a> Group<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             read => read.map_err(failed)?.trim().to_owned(),
         };
-        let changes = setting.changes(&old);
+        let changes =
+            if setting.empties_cpu_set() && !old.is_empty() { vec![self.all_cpus()] } else { setting.changes(&old) };
         for change in &changes {
             std::fs::write(&path, format!("{change}\n")).map_err(failed)?;
         }
@@ -113,7 +114,9 @@ impl<'a> Group<'a> {
 
     /// The CPUs available to a guest without a limit.
     pub fn all_cpus(&self) -> String {
-        let root = self.layout.mount("cpuset").map(|mount| mount.join("cpuset.cpus"));
+        let file =
+            if self.layout.version("cpuset") == Some(Version::V2) { "cpuset.cpus.effective" } else { "cpuset.cpus" };
+        let root = self.layout.mount("cpuset").map(|mount| mount.join(file));
         root.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default().trim().to_owned()
     }
 

@@ -30,6 +30,11 @@ impl Setting {
         DISK_WEIGHTS.iter().any(|(_, _, file)| *file == self.file)
     }
 
+    /// Whether it removes the limit on CPUs with an empty set, which the kernel refuses while the group has processes.
+    pub(super) fn empties_cpu_set(&self) -> bool {
+        self.file == CPU_SET.v2 && self.value.is_empty()
+    }
+
     /// Returns what must be written to the control file while it has the content `old`.
     pub(super) fn changes(&self, old: &str) -> Vec<String> {
         match () {
@@ -150,8 +155,8 @@ pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoCont
         let limit = if limits.memory_soft { &MEMORY_SOFT } else { &MEMORY };
         add(limit, bytes.to_string(), bytes.to_string())?;
     }
-    if limits.no_swap {
-        add(&SWAP, "0".into(), "0".into())?;
+    if let Some(bytes) = swap(limits, layout) {
+        add(&SWAP, "0".into(), bytes.to_string())?;
     }
     if let Some(processes) = limits.processes {
         add(&PROCESSES, processes.to_string(), processes.to_string())?;
@@ -187,13 +192,18 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
     reset(limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some(), &CPU_SHARES, "1024", "100");
     reset(limits.memory.is_some() && !limits.memory_soft, &MEMORY, "-1", "max");
     reset(limits.memory.is_some() && limits.memory_soft, &MEMORY_SOFT, "-1", "max");
-    reset(limits.no_swap, &SWAP, DEFAULT_SWAPPINESS, "max");
+    reset(swap(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
     reset(limits.processes.is_some(), &PROCESSES, "max", "max");
     reset(!limits.disks.is_empty(), &DISKS, "", "");
     for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
         reset(limits.hugepages.contains_key(limit.key), limit, "-1", "max");
     }
     Ok(out)
+}
+
+/// How much swap a guest may use. Without a limit on it, one that exceeds its memory would fill that of the host.
+fn swap(limits: &Limits, layout: &Layout) -> Option<u64> {
+    if limits.no_swap { Some(0) } else { limits.memory.filter(|_| layout.limits_swap && !limits.memory_soft) }
 }
 
 /// `None` if this version sets the value elsewhere.
@@ -334,6 +344,17 @@ mod tests {
         let disks = Limits { disk_priority: Some(8), ..Limits::default() };
         let weights = ["io.bfq.weight = default 160", "io.weight = default 160"];
         assert_eq!(text(settings(&disks, &unified()).unwrap()), weights);
+    }
+
+    #[test]
+    fn a_hard_limit_on_memory_bounds_swap() {
+        let layout = Layout { limits_swap: true, ..unified() };
+        for (memory_soft, no_swap, expected) in [(false, false, "4096"), (true, false, "max"), (false, true, "0")] {
+            let limits = Limits { memory: Some(4096), memory_soft, no_swap, ..Limits::default() };
+            let mut all = text(live_settings(&limits, &layout, "0-1").unwrap());
+            all.retain(|line| line.contains("swap"));
+            assert_eq!(all, [format!("memory.swap.max = {expected}")]);
+        }
     }
 
     #[test]
