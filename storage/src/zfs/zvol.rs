@@ -26,6 +26,8 @@ use crate::{Attached, Content, Error, TreeView, disk, filesystem};
 
 /// How long udev may take to announce a device.
 const ANNOUNCE: Duration = Duration::from_secs(30);
+/// After this time, udev is asked again.
+const OVERDUE: Duration = Duration::from_secs(5);
 
 impl ZfsStore {
     /// Whether a new volume with this content gets a zvol.
@@ -46,7 +48,7 @@ impl ZfsStore {
     /// The device of a volume's zvol, as soon as it can be used.
     pub(super) async fn device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
         let (name, since) = (names::disk(&dataset.name), Instant::now());
-        let mut there = false;
+        let (mut there, mut has_asked) = (false, false);
         loop {
             let looked_for = name.clone();
             let ready = spawn_blocking("look for device", move || device::is_ready(&looked_for)).await?;
@@ -57,6 +59,13 @@ impl ZfsStore {
                 return Err(Error::not_found(format!("disk {name}, which another program may have destroyed,")));
             }
             there = true;
+            if !has_asked && since.elapsed() > OVERDUE {
+                has_asked = true;
+                let missing = name.clone();
+                if let Err(error) = spawn_blocking("announce device", move || device::announce(&missing)).await? {
+                    tracing::warn!(disk = name, %error, "cannot ask udev for the link to a zvol");
+                }
+            }
             if since.elapsed() > ANNOUNCE {
                 let why = format!("{} did not appear: is udev running?", device::link(&name).display());
                 return Err(self.io("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));

@@ -22,7 +22,22 @@ pub(super) fn link(name: &str) -> PathBuf {
 
 /// Whether the link leads to the device of this zvol now.
 pub(super) fn is_ready(name: &str) -> io::Result<bool> {
-    let device = match File::open(link(name)) {
+    is_device_of(&link(name), name)
+}
+
+/// Has udev make the link again. It loses links when zvols change their names in quick succession.
+pub(super) fn announce(name: &str) -> io::Result<()> {
+    for entry in std::fs::read_dir("/sys/block")?.flatten() {
+        let device = entry.file_name();
+        if device.as_encoded_bytes().starts_with(b"zd") && is_device_of(&Path::new("/dev").join(device), name)? {
+            return std::fs::write(entry.path().join("uevent"), "change");
+        }
+    }
+    Ok(())
+}
+
+fn is_device_of(path: &Path, name: &str) -> io::Result<bool> {
+    let device = match File::open(path) {
         Ok(device) => device,
         // The link, or the device that it led to, has gone.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
