@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""Runs the second tier of tests in parts, and records the results in docs/deep.md. The parts are in deep.toml.
+"""Runs the second tier of tests in parts, and records the results in docs/deep.md and the manual. See deep.toml.
 
 deep.py run [PART]    runs one part; by default, the one that is most out of date
 deep.py stale         lists the parts whose directories have changed since they last passed
+deep.py write         updates both pages after a change of deep.toml
 deep.py check         fails unless every ignored test belongs to a part
 """
 
 import datetime
+import fnmatch
 import hashlib
 import json
 import os
@@ -20,11 +22,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "tests/docs/deep.md"
+MANUAL = ROOT / "node/docs/tested.md"
+CONFIG = tomllib.loads((ROOT / "tests/deep.toml").read_text())
 STAMPS = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "deep-stamps"
 CARGO = os.environ.get("CARGO", "cargo")
 SELECTION = ["--workspace", "--profile", "deep", "--run-ignored", "only", "--cargo-quiet"]
 LIMIT_MINUTES = 20
 HEADER = "| part | covers | last passed | commit | minutes | last run |\n|---|---|---|---|---|---|\n"
+MANUAL_HEADER = "| feature | runs on | parts | result |\n|---|---|---|---|\n"
 
 
 @dataclass
@@ -68,9 +73,32 @@ def read_records() -> dict[str, Record]:
     return {row[0]: Record(*row[2:]) for row in cells if row}
 
 
-def render(parts: list[Part], records: dict[str, Record]) -> str:
-    rows = ([f"`{p.name}`", ", ".join(p.covers), *astuple(records.get(p.name, Record()))] for p in parts)
-    return PAGE.read_text().partition(HEADER)[0] + HEADER + "".join(f"| {' | '.join(row)} |\n" for row in rows)
+def summary(records: list[Record]) -> str:
+    """The result of several parts is that of the worst, or else of the oldest."""
+    if any(record.last_run.endswith("failed") for record in records):
+        return "**failed**"
+    if any(record.date == "never" for record in records):
+        return "**untested**"
+    return f"passed {min(record.date for record in records)}"
+
+
+def render(parts: list[Part], records: dict[str, Record]) -> dict[Path, str]:
+    """Returns the text of both pages, each of which ends with its table."""
+    known = {part.name: records.get(part.name, Record()) for part in parts}
+    by_part = [[f"`{part.name}`", ", ".join(part.covers), *astuple(known[part.name])] for part in parts]
+    by_feature = [
+        [feature, runs_on, f"`{pattern}`", summary([known[name] for name in fnmatch.filter(known, pattern)])]
+        for feature, runs_on, pattern in CONFIG["tested"]
+    ]
+    return {
+        page: page.read_text().partition(header)[0] + header + "".join(f"| {' | '.join(row)} |\n" for row in rows)
+        for page, header, rows in [(PAGE, HEADER, by_part), (MANUAL, MANUAL_HEADER, by_feature)]
+    }
+
+
+def write(parts: list[Part], records: dict[str, Record]) -> None:
+    for page, text in render(parts, records).items():
+        page.write_text(text)
 
 
 def stale(parts: list[Part], records: dict[str, Record]) -> list[Part]:
@@ -128,7 +156,7 @@ def run(part: Part, parts: list[Part]) -> bool:
         over = " (over the limit)" if seconds > LIMIT_MINUTES * 60 else ""
         records[part.name] = Record(today, commit + ("+" if changes else ""), f"{seconds / 60:.1f}{over}")
     records.setdefault(part.name, Record()).last_run = f"{today} {result}"
-    PAGE.write_text(render(parts, records))
+    write(parts, records)
     print(f"== {part.name}: {result}; see {PAGE.relative_to(ROOT)}")
     return result == "passed"
 
@@ -138,14 +166,13 @@ def check(parts: list[Part], subprocesses: str) -> list[str]:
     orphans = ignored_tests("not (" + " | ".join(f"({tests})" for tests in [subprocesses, *filtersets]) + ")")
     errors = [f"no part in tests/deep.toml runs {test}" for test in orphans]
     errors += [f"{p.name}: {path} does not exist" for p in parts for path in p.covers if not (ROOT / path).exists()]
-    if PAGE.read_text() != render(parts, read_records()):
-        errors.append("tests/docs/deep.md does not list the parts of tests/deep.toml: run the new part")
+    outdated = [page for page, text in render(parts, read_records()).items() if page.read_text() != text]
+    errors += [f"{page.relative_to(ROOT)} is out of date: run tests/deep.py write" for page in outdated]
     return errors
 
 
 def main() -> str | int:
-    config = tomllib.loads((ROOT / "tests/deep.toml").read_text())
-    parts = [Part(name, **entry) for name, entry in config["parts"].items()]
+    parts = [Part(name, **entry) for name, entry in CONFIG["parts"].items()]
     by_name = {part.name: part for part in parts}
     match sys.argv[1:]:
         case ["run"]:
@@ -160,8 +187,11 @@ def main() -> str | int:
             if due := stale(parts, read_records()):
                 print("Out of date, for `make deep PART=name`:", *(part.name for part in due))
             return 0
+        case ["write"]:
+            write(parts, read_records())
+            return 0
         case ["check"]:
-            return "\n".join(check(parts, config["subprocesses"])) or 0
+            return "\n".join(check(parts, CONFIG["subprocesses"])) or 0
         case _:
             return __doc__
 

@@ -18,6 +18,10 @@ use anyhow::{Context, Result, bail};
 use crate::host;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
+/// With `norandmaps`, the emulator translates a program once, not for each process.
+pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet mitigations=off panic=-1 no_timer_check tsc=reliable cryptomgr.notests norandmaps init_on_alloc=0";
+/// The lock of whoever builds or runs such VMs: they use all CPUs, and share their images.
+pub const LOCK: &str = "emulated-host";
 /// What the VM prints last.
 const ENDED: &str = "== ended with ";
 /// Space on a job's disk in addition to its files.
@@ -47,28 +51,38 @@ pub struct Job<'a> {
     pub limit: Duration,
 }
 
+/// Builds the image of a release of Debian, by default that of this host, and returns its directory. Needs [`LOCK`].
+///
+/// # Errors
+/// If it cannot be built.
+pub fn image(release: Option<&str>) -> Result<PathBuf> {
+    let directory = host::target()?.join("deep").join(release.unwrap_or("host"));
+    let made = Command::new(format!("{SCRIPTS}/image.sh")).arg(&directory).args(release).status();
+    let made = made.context("start image.sh")?;
+    if !made.success() {
+        bail!("image.sh: {made}");
+    }
+    Ok(directory)
+}
+
 /// Waits for other tests that use a VM, runs a job, and returns its output. Builds the VM first, which takes up to 15
 /// minutes the first time.
 ///
 /// # Errors
 /// If the VM cannot be built, or the job fails or times out. The error contains the end of the output.
 pub fn run(job: &Job<'_>) -> Result<String> {
-    // Each VM uses all CPUs, and the VMs share their images and a log.
-    let _guard = host::lock("emulated-host")?;
-    let (name, board) = match job.kind {
-        Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -smp 2 -m 3072"),
+    let _guard = host::lock(LOCK)?;
+    // Without ZFS, the default pool is on Btrfs, which is faster here.
+    let (board, arguments) = match job.kind {
+        Kind::Zfs => ("-machine pc -cpu EPYC -smp 2 -m 3072", ""),
         // With every feature that QEMU can emulate (`max`), the VM's nested guests hang.
-        Kind::Hypervisor => {
-            ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 2 -m 6144 -device intel-iommu,intremap=on")
-        }
-        Kind::Kvm => ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 1 -m 6144"),
+        Kind::Hypervisor => (
+            "-machine q35 -cpu EPYC,+svm -smp 2 -m 6144 -device intel-iommu,intremap=on",
+            "module_blacklist=zfs intel_iommu=on",
+        ),
+        Kind::Kvm => ("-machine q35 -cpu EPYC,+svm -smp 1 -m 6144", "module_blacklist=zfs"),
     };
-    let directory = host::target()?.join("deep").join(name);
-    let made =
-        Command::new(format!("{SCRIPTS}/image.sh")).arg(&directory).arg(name).status().context("start image.sh")?;
-    if !made.success() {
-        bail!("image.sh: {made}");
-    }
+    let directory = image(None)?;
     let scratch = tempfile::tempdir_in(&directory).context("make a directory for the job")?;
     let (disk, log) = (scratch.path().join("disk"), directory.join("log"));
     make_disk(job, &scratch.path().join("files"), &disk)?;
@@ -87,11 +101,7 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     let rest = [
         ("-kernel", path("kernel")),
         ("-initrd", path("initrd")),
-        (
-            "-append",
-            "console=ttyS0 quiet mitigations=off audit=0 panic=-1 no_timer_check tsc=reliable intel_iommu=on"
-                .to_owned(),
-        ),
+        ("-append", format!("{KERNEL_ARGUMENTS} program=/sbin/run-job {arguments}")),
         ("-drive", drive(&directory.join("root.ext4"), "snapshot=on,cache=unsafe")),
         ("-drive", drive(&disk, "readonly=on")),
         ("-device", "virtio-rng-pci".to_owned()),

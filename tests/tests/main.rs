@@ -23,6 +23,7 @@ mod oidc;
 mod openapi;
 mod ovn;
 mod plans;
+mod production;
 mod publish;
 mod pylxd;
 mod recover;

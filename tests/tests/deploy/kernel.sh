@@ -1,6 +1,6 @@
 #!/bin/bash
-# A member in an emulated machine with Debian's own kernel, for what containers lack: control groups of version 2, AppArmor,
-# modules, loop devices and bonds. Ansible logs in as an ordinary user.
+# Ansible sets up a member in an emulated machine with Debian's own kernel, for what containers lack: modules, bonds and the
+# kernel's datapath for OVN. It logs in as an ordinary user.
 . "$(dirname "$0")/controller.sh"
 
 step "the packages install with all that they recommend"
@@ -15,7 +15,6 @@ shut_down m1
 root=$(root_of m1)
 cp -r "$CACHE/mirror/." "$root/srv/mirror"
 cp -r "$DEBS/." "$root/srv/debs"
-cc -static -o "$root/srv/vsock" "$here/vsock.c"
 truncate -s 12G "$WORK/disk"
 mkfs.ext4 -q -d "$root" "$WORK/disk"
 ip tuntap add tap1 mode tap
@@ -31,8 +30,6 @@ patience=900
 export ANSIBLE_TIMEOUT=120 ANSIBLE_GATHER_TIMEOUT=120
 on() { ssh -q $ANSIBLE_SSH_COMMON_ARGS "root@10.99.0.${1#m}" "bash --norc -euo pipefail -c ${2@Q}" </dev/null; }
 eventually on m1 'systemctl is-active basaltd'
-same "control groups" cgroup2fs "$(on m1 'stat --file-system --format=%T /sys/fs/cgroup')"
-on m1 'grep "^[a-z]" /usr/lib/sysctl.d/50-basalt.conf | while read -r key _ value; do [ "$(sysctl -n $key)" = "$value" ]; done'
 
 step "site makes it a cluster"
 inventory m1 m1 "" <<'END'
@@ -48,43 +45,13 @@ play site --become
 links_are_up() { on m1 'grep -c "MII Status: up" /proc/net/bonding/bond0 | grep -x 3; ip link show bond0 | grep "master lan"; ip link show lan | grep "state UP"'; }
 eventually links_are_up
 
-step "guests are confined and limited, on a bridge and on OVN"
+step "guests run on a bridge and on OVN"
 on m1 'basalt-image /tmp/busybox.tar.gz; basalt -q image import /tmp/busybox.tar.gz --alias busybox
     basalt -q network create mesh --type ovn network=none ipv4.address=10.50.0.1/24
-    basalt -q create busybox db -c limits.memory=64MiB; basalt -q create busybox web --network mesh'
+    basalt -q create busybox db; basalt -q create busybox web --network mesh'
 on m1 'basalt -q start db; basalt -q start web'
 guests_work() { on m1 'basalt exec db -- ping -c 1 -W 5 10.99.0.254; basalt exec web -- ping -c 1 -W 5 10.50.0.1'; }
 eventually guests_work
-guest=$(pid_of m1 db)
-for name in db web; do
-    same "the profile of $name" "lxc-basalt-unprivileged (enforce)" "$(on m1 "cat /proc/$(pid_of m1 $name)/attr/current")"
-done
-# The user namespace alone would allow this.
-has "$(on m1 'basalt exec db -- sh -c "echo 9 >/proc/sys/user/max_user_namespaces" 2>&1 || true')" 'Permission denied'
-same "the limit of its memory" 67108864 "$(on m1 'basalt exec db -- cat /sys/fs/cgroup/memory.max')"
-
-step "other containers have a profile of their own, and none has vsock"
-on m1 'basalt -q create busybox privileged -c security.privileged=true -c "security.syscalls.deny=mknodat errno 38"
-    basalt -q create busybox nesting -c security.nesting=true'
-for name in privileged nesting; do
-    # On a busy host, compiling that profile may take longer than a start is given.
-    eventually on m1 "basalt -q start $name"
-    has "$(on m1 "cat /proc/$(pid_of m1 $name)/attr/current")" '^lxc-[0-9a-f-]{36}_.*\((enforce|mixed)\)'
-done
-has "$(on m1 'basalt exec privileged -- busybox mkfifo /dev/fifo 2>&1 || true')" 'Function not implemented'
-for name in db privileged nesting; do
-    # EPERM from seccomp, and EACCES from AppArmor.
-    same "the errors of vsock in $name" "1 13" "$(on m1 "basalt -q file push /srv/vsock $name/root/vsock --mode 0755; basalt exec $name -- /root/vsock")"
-done
-on m1 'basalt -q delete --force privileged nesting'
-
-step "they outlive an upgrade, a killed agent, and a reload of systemd"
-for trouble in 'dpkg --install /srv/debs/basaltd_*.deb' 'systemctl kill --kill-who=main --signal=KILL basaltd; sleep 2' 'systemctl daemon-reexec'; do
-    on m1 "$trouble" >/dev/null
-    eventually guests_work
-    same "the guest's process after $trouble" "$guest" "$(pid_of m1 db)"
-    same "the limit of its memory" 67108864 "$(on m1 'basalt exec db -- cat /sys/fs/cgroup/memory.max')"
-done
 
 step "everything comes back after a reboot"
 boot_id=$(on m1 'cat /proc/sys/kernel/random/boot_id')

@@ -27,8 +27,7 @@ ip link set lo up
 ip link add name fabric up type bridge
 ip address add 10.99.0.254/24 dev fabric
 
-step() { echo "== $(date +%T) $*"; }
-fail() { echo "FAILED: $*" >&2; exit 1; }
+. "$here/checks.sh"
 
 # on MACHINE COMMAND: runs a line of bash there.
 on() {
@@ -38,22 +37,6 @@ on() {
 
 # root_of MACHINE: its files.
 root_of() { echo "$WORK/$prefix-$1/root"; }
-
-# eventually COMMAND...: repeats it until it succeeds, for up to `patience` seconds.
-patience=120
-eventually() {
-    local end=$((SECONDS + patience))
-    until "$@" >"$WORK/last" 2>&1; do
-        [ $SECONDS -lt $end ] || fail "$*: $(cat "$WORK/last")"
-        sleep 0.5
-    done
-}
-
-# same WHAT EXPECTED ACTUAL
-same() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; }
-
-# has TEXT PATTERN
-has() { grep -qE -- "$2" <<<"$1" || fail "no '$2' in: $1"; }
 
 # create MACHINE [LINE...]: a new machine, in place of an earlier one of that name. The lines are more settings of LXC.
 create() {
@@ -101,6 +84,3 @@ boot() {
 shut_down() { lxc-stop -P "$WORK" -n "$prefix-$1" --nokill --timeout 120; }
 
 cut_power() { lxc-stop -P "$WORK" -n "$prefix-$1" --kill; }
-
-# pid_of MACHINE INSTANCE: the first process of a guest that runs there.
-pid_of() { on "$1" "basalt query /1.0/instances/$2/state" | sed -n 's/.*"pid": *\([1-9][0-9]*\).*/\1/p' | grep .; }

@@ -6,6 +6,7 @@
 set -euo pipefail
 
 debs=$(realpath "$2")
+sources=$(realpath "$(dirname "$0")/../../src/vm/sources.sh")
 script=$(cat "$0")
 mkdir -p "$1"
 cd "$1"
@@ -16,10 +17,7 @@ key=$(echo "$release $3 $4 $needs $script" | sha256sum)
 rm -rf key root mirror
 mkdir -p mirror/partial
 
-# The machine's own mirrors, with the section that ZFS is in.
-apt-get indextargets --format '$(SITE) $(RELEASE)' 'Created-By: Packages' | sort -u |
-    grep -E " $release(-updates|-security)?$" |
-    sed 's|\(.*\) \(.*\)|deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \1 \2 main contrib|' >sources
+"$sources" >sources
 export DEBS=$debs AVAILABLE=${4//,/ } FOLDER=$PWD
 apt='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get -qq -o APT::Sandbox::User=root'
 mmdebstrap --quiet --mode=root --variant=apt --dpkgopt=force-unsafe-io --include="systemd-sysv,dbus,iproute2,$3" \
