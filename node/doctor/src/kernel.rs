@@ -63,11 +63,12 @@ pub(crate) fn modules(host: &Host) -> Vec<Finding> {
     found
 }
 
+fn numbers(release: &str) -> Vec<u64> {
+    release.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
+}
+
 /// Returns the releases of the installed kernels that are newer than the running one.
 fn newer_kernels(host: &Host) -> Vec<String> {
-    let numbers = |release: &str| -> Vec<u64> {
-        release.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
-    };
     let files = std::fs::read_dir(host.root.join("boot")).into_iter().flatten().flatten();
     let releases = files.filter_map(|file| Some(file.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned()));
     releases.filter(|release| numbers(release) > numbers(&host.facts.kernel_version)).collect()
@@ -99,10 +100,18 @@ pub(crate) fn cgroups(host: &Host) -> Vec<Finding> {
 
 /// The container driver reports a missing parser.
 pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
-    let what = "AppArmor is not enabled: containers, above all privileged ones, are less confined";
-    let remedy = "run `apt-get install apparmor`, and boot with apparmor=1 security=apparmor";
-    let is_off = host.read("sys/module/apparmor/parameters/enabled").trim() != "Y";
-    Vec::from_iter(is_off.then(|| Finding::new(WARNING, "apparmor", what, remedy)))
+    if host.read("sys/module/apparmor/parameters/enabled").trim() != "Y" {
+        let what = "AppArmor is not enabled: containers, above all privileged ones, are less confined";
+        let remedy = "run `apt-get install apparmor`, and boot with apparmor=1 security=apparmor";
+        return vec![Finding::new(WARNING, "apparmor", what, remedy)];
+    }
+    // Before Linux 6.2, no profile that mediates sockets can allow locks on them. Ubuntu has its own code for Unix sockets.
+    let has = |feature: &str| host.has(&format!("sys/kernel/security/apparmor/features/{feature}"));
+    let denies_locks = has("network_v8") && !has("network/af_unix") && numbers(&host.facts.kernel_version) < vec![6, 2];
+    let what = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
+                PrivateNetwork=";
+    let remedy = "boot Linux 6.2 or later, such as linux-image-amd64 of bookworm-backports: see containers.md";
+    Vec::from_iter(denies_locks.then(|| Finding::new(WARNING, "apparmor", what, remedy)))
 }
 
 pub(crate) fn huge_pages(host: &Host) -> Vec<Finding> {

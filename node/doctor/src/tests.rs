@@ -68,6 +68,7 @@ fn each_fault_has_one_finding() {
         ("boot/vmlinuz-6.1.0-10", Some(""), "kernel 6.1.0-10 has no module zfs"),
         ("proc/sys/kernel/keys/maxkeys", Some("200\n"), "kernel.keys.maxkeys=2000 (now 200)"),
         ("sys/module/apparmor/parameters/enabled", Some("N\n"), "warning [apparmor]"),
+        ("sys/kernel/security/apparmor/features/network_v8/af_mask", Some(""), "denies locks on sockets"),
         (thp, Some("always advise [never] deny\n"), "`echo advise > /sys/kernel/mm/"),
         ("usr/sbin/dnsmasq", None, "`apt-get install dnsmasq-base`"),
         ("usr/bin/swtpm", None, "note [programs]: swtpm is missing"),
