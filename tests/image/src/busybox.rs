@@ -31,7 +31,7 @@ console::respawn:/sbin/getty -L console 115200 vt100
 
 const RCS: &str = "\
 #!/bin/sh
-mount -t proc proc /proc 2>/dev/null
+[ -e /proc/self ] || mount -t proc proc /proc
 mount -t tmpfs tmpfs /run 2>/dev/null
 [ -s /etc/hostname ] && hostname -F /etc/hostname 2>/dev/null
 ip link set lo up

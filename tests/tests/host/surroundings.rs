@@ -28,10 +28,6 @@ fn a_container_sees_its_own_memory_and_cpus() {
     wait::until_true("lxcfs has its files", TIMEOUT, up).unwrap();
 
     launch(&api, "c1", None, &json!({"limits.memory": "64MiB", "limits.cpu": "1"}));
-    // Distributions leave `/proc` as they find it; this image mounts another one.
-    exec(node, "c1", "sed -i '/^mount -t proc/d' /etc/init.d/rcS; sync");
-    api.act("c1", "restart", true).unwrap();
-    runs(&api, "c1");
     assert_eq!(exec(node, "c1", "grep MemTotal /proc/meminfo | tr -s ' '"), "MemTotal: 65536 kB");
     assert_eq!(exec(node, "c1", "grep -c ^processor /proc/cpuinfo"), "1");
     api.act("c1", "stop", true).unwrap();
