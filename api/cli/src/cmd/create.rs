@@ -50,7 +50,7 @@ pub(crate) struct Create {
     /// Delete the instance when it stops
     #[arg(short, long)]
     ephemeral: bool,
-    /// Create a virtual machine instead of a container
+    /// Create a virtual machine instead of a container (experimental: a microVM, with -c vm.engine=micro)
     #[arg(long)]
     vm: bool,
     /// Create an empty root disk; the only argument is then the name

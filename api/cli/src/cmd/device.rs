@@ -19,7 +19,7 @@ pub(crate) enum Command {
         #[arg(value_name = "INSTANCE")]
         owner: String,
         name: String,
-        /// Type of the device: disk, nic, ...
+        /// Type of the device: disk, nic, ... For VMs, pci, gpu and usb are experimental
         #[arg(value_name = "TYPE")]
         kind: String,
         #[arg(value_name = "KEY=VALUE")]
