@@ -38,14 +38,8 @@ fn zfs_streams_carry_migration_and_failover() {
 
 #[test]
 #[ignore = "make deep"]
-fn vms_on_zvols_migrate_live() {
+fn vms_and_microvms_on_zvols_migrate_live() {
     run("vms.sh", None);
-}
-
-#[test]
-#[ignore = "make deep"]
-fn microvms_on_zvols_fork_and_migrate() {
-    run("microvms.sh", None);
 }
 
 #[test]

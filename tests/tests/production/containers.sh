@@ -53,15 +53,18 @@ wait $launch
 same "the profile of systemd" "lxc-basalt-unprivileged (enforce)" "$(profile_of h2 web)"
 eventually inside web 'systemctl is-system-running | grep -x "running\|degraded"'
 same "failed services" "" "$(inside web 'systemctl --failed --no-legend --type=service')"
+eventually is_online web
 inside web 'echo served >/srv/index.html
-    systemd-run --quiet -p DynamicUser=yes -p PrivateDevices=yes -p ProtectKernelTunables=yes busybox httpd -f -p 8080 -h /srv
-    systemd-run --quiet --wait -p PrivateNetwork=yes -p PrivateUsers=yes -p MemoryMax=32M true'
+    systemd-run --quiet -p User=nobody -p ProtectSystem=strict -p PrivateDevices=yes -p ProtectKernelTunables=yes busybox httpd -f -p 8080 -h /srv
+    systemd-run --quiet --wait -p PrivateUsers=yes -p MemoryMax=32M true'
+# The doctor warns exactly where the kernel breaks this.
+warnings=0
+inside web 'systemd-run --quiet --wait -p DynamicUser=yes -p PrivateNetwork=yes true' || warnings=1
+eventually on h2 "found=\$(basalt doctor --target h2 | tee /dev/stderr); [ \$(grep -c 'locks on sockets' <<<\$found) = $warnings ]"
 
 step "the default network spans the hosts"
 guests_work() { is_online db && inside db 'busybox timeout 20 busybox wget -qO- http://web:8080 | grep -x served'; }
 eventually guests_work
-# Emulated clocks drift apart, and nothing synchronises them.
-same "errors of the doctor" "" "$(on h1 'basalt doctor 2>&1 || true' | tee /dev/stderr | grep -i '^error' | grep -v clocks || true)"
 
 step "guests outlive an upgrade, a killed agent, and a reload of systemd"
 guest=$(pid_of h1 db)

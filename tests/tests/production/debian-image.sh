@@ -6,12 +6,12 @@ work=$(mktemp -d "$1.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/rootfs
 "$(dirname "$0")/../../src/vm/sources.sh" trixie |
-    mmdebstrap --quiet --mode=root --variant=essential --dpkgopt=force-unsafe-io --include=systemd-sysv,dbus,busybox trixie "$root" -
+    mmdebstrap --quiet --mode=root --variant=essential --dpkgopt=force-unsafe-io --include=systemd-sysv,dbus,udev,busybox trixie "$root" -
 : >"$root/etc/machine-id"
 printf '[Match]\nName=eth0\n[Network]\nDHCP=ipv4\n' >"$root/etc/systemd/network/eth0.network"
-chroot "$root" systemctl --quiet enable systemd-networkd
+systemctl --root "$root" --quiet enable systemd-networkd
 # Each file takes an emulated host a while.
-rm -rf "${root:?}"/{etc/{hostname,resolv.conf},dev/*,var/{cache,lib/dpkg}/*,usr/bin/perl*,usr/lib/*/{gconv,perl-base}} \
+rm -rf "${root:?}"/{etc/{hostname,resolv.conf},dev/*,var/{cache,lib/dpkg}/*,usr/bin/perl*,usr/lib/udev/hwdb*,usr/lib/*/{gconv,perl-base}} \
     "${root:?}"/usr/share/{bash-completion,doc,info,locale,man,perl5,zoneinfo,zsh}
 printf 'architecture: x86_64\ncreation_date: %s\n' "$EPOCHSECONDS" >"$work/metadata.yaml"
 tar --create --numeric-owner --directory "$work" --file "$work/image" metadata.yaml rootfs

@@ -44,8 +44,8 @@ fi
 report() {
     local host
     for host in h1 h2; do
-        tail -n 5 "$WORK/$host".{qemu,console} || true
-        on $host 'journalctl -o cat -n 20 -u basaltd; dmesg | grep DENIED | tail -n 10' || true
+        grep -hv 'TCG does' "$WORK/$host".{qemu,console} | tail || true
+        on $host 'journalctl -o cat -n 20 -t basaltd; dmesg | grep DENIED | tail -n 10' || true
     done
     if [ -n "${BASALT_TESTBED_KEEP:-}" ]; then
         echo "The hosts run until $WORK/keep is deleted: ssh -S $WORK/h1.ssh h1"
