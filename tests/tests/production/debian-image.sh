@@ -9,7 +9,7 @@ root=$work/rootfs
     mmdebstrap --quiet --mode=root --variant=essential --dpkgopt=force-unsafe-io --include=systemd-sysv,dbus,udev,busybox trixie "$root" -
 : >"$root/etc/machine-id"
 printf '[Match]\nName=eth0\n[Network]\nDHCP=ipv4\n' >"$root/etc/systemd/network/eth0.network"
-systemctl --root "$root" --quiet enable systemd-networkd
+SYSTEMD_OFFLINE=1 chroot "$root" systemctl --quiet enable systemd-networkd
 # Each file takes an emulated host a while.
 rm -rf "${root:?}"/{etc/{hostname,resolv.conf},dev/*,var/{cache,lib/dpkg}/*,usr/bin/perl*,usr/lib/udev/hwdb*,usr/lib/*/{gconv,perl-base}} \
     "${root:?}"/usr/share/{bash-completion,doc,info,locale,man,perl5,zoneinfo,zsh}
