@@ -28,7 +28,7 @@ test="$deb $ovn $web apparmor chromium fonts-dejavu-core mmdebstrap debian-archi
 bench="chromium restic etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
 # For machines with another kernel, and an ACME authority.
-deep="$qemu pebble lintian mmdebstrap debian-archive-keyring e2fsprogs busybox-static cpio xz-utils"
+deep="$qemu systemd pebble lintian mmdebstrap debian-archive-keyring e2fsprogs busybox-static cpio xz-utils"
 
 # Only tests use zfs-fuse, as nobody maintains it: pools that are on it have to keep working.
 [ -e /dev/zfs ] || test="$test zfs-fuse"
