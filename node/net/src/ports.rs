@@ -54,7 +54,8 @@ pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[P
     state.create()?;
     let table = Table { family: "bridge", name: of.to_string(), state, of: &of };
     table.ensure(runner, &chains(ports)).await?;
-    unbridged::ensure(runner, &state.part("unbridged"), ports).await
+    let others: Vec<_> = ports.iter().filter_map(|port| Some((&port.name, port.unbridged?))).collect();
+    unbridged::ensure(runner, &state.part("unbridged"), &others).await
 }
 
 fn chains(ports: &[PortRules]) -> Vec<String> {

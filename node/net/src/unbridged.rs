@@ -6,7 +6,7 @@ use basalt_runtime::CommandRunner;
 
 use crate::state::State;
 use crate::table::{Table, hooked};
-use crate::{Error, IfName, PortRules};
+use crate::{Error, IfName};
 
 /// With two underscores, like the table of proxies.
 const NAME: &str = "basalt__direct";
@@ -19,10 +19,14 @@ pub enum Unbridged {
     Routed,
 }
 
-pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[PortRules]) -> Result<(), Error> {
+pub(crate) async fn ensure(
+    runner: &dyn CommandRunner,
+    state: &State,
+    all: &[(&IfName, Unbridged)],
+) -> Result<(), Error> {
     let dropping = |hook: &str, kinds: &[Unbridged], packets: &str| {
-        let chosen = ports.iter().filter(|port| port.unbridged.is_some_and(|kind| kinds.contains(&kind)));
-        let names: Vec<String> = chosen.map(|port| format!("\"{}\"", port.name)).collect();
+        let chosen = all.iter().filter(|(_, kind)| kinds.contains(kind));
+        let names: Vec<String> = chosen.map(|(name, _)| format!("\"{name}\"")).collect();
         let rule = (!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", ")));
         hooked(hook, &format!("filter hook {hook} priority -300"), rule.as_slice())
     };
