@@ -44,8 +44,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
 
 impl Cli {
     /// Parses the command line. Prints the help or an error instead if that was asked for or necessary.
-    pub(crate) fn read(words: &[OsString]) -> Result<Self, ExitCode> {
-        let parsed = Self::command().try_get_matches_from(words).and_then(|matches| {
+    pub(crate) fn read(program: &mut clap::Command, words: &[OsString]) -> Result<Self, ExitCode> {
+        let parsed = program.try_get_matches_from_mut(words).and_then(|matches| {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
             Ok(cli)

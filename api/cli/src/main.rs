@@ -35,6 +35,7 @@ mod yaml;
 
 use std::ffi::OsString;
 use std::io;
+use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
@@ -49,11 +50,13 @@ fn main() -> ExitCode {
     completion.shells(cmd::completion::SHELLS).complete();
     let environment = Environment::read();
     let mut words: Vec<OsString> = std::env::args_os().collect();
-    let remote = match target::take_remote(&Cli::command(), &mut words, || Conf::new(&environment).remotes()) {
+    // Building and dropping the tree of commands is most of the time of a short command.
+    let mut program = ManuallyDrop::new(Cli::command());
+    let remote = match target::take_remote(&program, &mut words, || Conf::new(&environment).remotes()) {
         Ok(remote) => remote,
         Err(error) => return fail(&error),
     };
-    let cli = match Cli::read(&words) {
+    let cli = match Cli::read(&mut program, &words) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
