@@ -264,10 +264,11 @@ impl World {
                 state_dir,
             };
             let api = Api::new(tasks, ports, Arc::new(peers.of(NodeId(number))), prometheus::Registry::new());
-            peers.add(NodeId(number), basalt_api::router(&api));
+            let router = basalt_api::router(&api);
+            peers.add(NodeId(number), router.clone());
             let socket = directory.path().join(format!("{number}.socket"));
             let listener = UnixListener::bind(&socket).unwrap();
-            tokio::spawn(serve_unix(listener, basalt_api::router(&api), Limits::default(), shutdown.clone()));
+            tokio::spawn(serve_unix(listener, router, Limits::default(), shutdown.clone()));
             nodes.push(Node { api, client: Client::new(&socket), socket, cluster, diagnostics, volumes, backups });
         }
         tokio::spawn(owners(nodes[0].cluster.clone(), held, shutdown.clone()));

@@ -58,7 +58,8 @@ pub(super) async fn open(
     nix::unistd::chown(&socket, None, config.socket_group)
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     std::fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
-    let router = basalt_api::router(api).merge(control::routes(services));
+    let routes = basalt_api::router(api);
+    let router = routes.clone().merge(control::routes(services));
     supervisor.spawn("api unix", OnExit::Fatal, {
         let stop = stop.clone();
         async move { basalt_api::serve_unix(unix, router, limits, stop).await }
@@ -68,7 +69,7 @@ pub(super) async fn open(
     let reception = Reception::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
     let console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
-    let router = console(basalt_api::router(api).merge(join::routes(admission)));
+    let router = console(routes.clone().merge(join::routes(admission)));
     supervisor.spawn("api tls", OnExit::Fatal, {
         let (stop, reception) = (stop.clone(), reception.clone());
         async move { basalt_api::serve_tls(public, reception, router, limits, stop).await }
@@ -83,17 +84,14 @@ pub(super) async fn open(
     let cluster_port = bind(config.cluster_listen).await?;
     // Last: an address for browsers or metrics must not take the place of these.
     for (name, service) in [
-        (
-            "web port",
-            web::service(console(basalt_api::router(api)), (web_tls, services.cluster.clone()), &reception, limits),
-        ),
-        ("metrics port", metrics::service(basalt_api::router(api), reception, limits)),
+        ("web port", web::service(console(routes.clone()), (web_tls, services.cluster.clone()), &reception, limits)),
+        ("metrics port", metrics::service(routes.clone(), reception, limits)),
     ] {
         let serving = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
         supervisor.spawn(name, OnExit::Fatal, serving);
     }
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
-    let router = cluster_router(api, raft, services);
+    let router = cluster_router(routes, api, raft, services);
     supervisor.spawn("cluster port", OnExit::Fatal, {
         let reception = Reception { other: Some(frames(raft.clone())), ..cluster_tls.clone().into() };
         async move { basalt_api::serve_cluster(cluster_port, reception, router, limits, stop).await }
@@ -140,7 +138,7 @@ fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
 
 /// Routes for all other traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
 /// middleware here finds out which member it is.
-fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
+fn cluster_router(routes: Router, api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
@@ -161,7 +159,7 @@ fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) 
         .merge(serve::member_routes(services.recovery.clone()))
         .layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(show_certificate));
-    let api = basalt_api::router(api).layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
+    let api = routes.layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
     // tonic's router answers unknown paths with its own "unimplemented"; one fallback is enough.
     api.merge(internal).merge(raft.reset_fallback())
 }
