@@ -57,8 +57,9 @@ pub fn cargo() -> Command {
 /// If this program was not built by cargo.
 pub fn target() -> Result<PathBuf> {
     let exe = std::env::current_exe().context("path of this program")?;
-    let target = exe.ancestors().find(|directory| directory.join("CACHEDIR.TAG").is_file());
-    target.map(Path::to_owned).context("this program does not lie in a target directory")
+    // Not by CACHEDIR.TAG, which cargo does not write if `make web` has created the directory.
+    let profile = exe.ancestors().find(|directory| directory.join(".cargo-lock").is_file());
+    profile.and_then(Path::parent).map(Path::to_owned).context("this program does not lie in a target directory")
 }
 
 /// Waits for the lock with this name, which is held until the file is dropped. Each test is a process of its own, so
