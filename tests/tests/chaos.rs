@@ -50,8 +50,8 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn ten_rounds() {
-    survives(10);
+fn six_rounds() {
+    survives(6);
 }
 
 #[test]

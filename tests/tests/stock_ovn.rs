@@ -22,9 +22,6 @@ use basalt_tests::compat::{Cli, Client, Rows};
 use basalt_tests::testbed::{Options, Testbed};
 use basalt_tests::{facility, host, image, require, wait};
 
-/// The clients that know networks.
-const CLIENTS: [Client; 3] = [Client::Lxc, Client::Incus, Client::Basalt];
-
 /// Deadline until a new port works everywhere, with three ovn-controllers and northd on two cores, beside other suites.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -157,11 +154,21 @@ fn cluster() -> (Testbed, String) {
 }
 
 #[test]
-fn stock_clients_and_ours() {
+fn incus_6_and_basalt() {
+    walk(&[Client::Incus, Client::Basalt]);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn lxc_of_lxd_5() {
+    walk(&[Client::Lxc]);
+}
+
+fn walk(clients: &[Client]) {
     require!(facility::ovn());
     let (bed, web) = cluster();
     let mut found = Vec::new();
-    for (at, client) in CLIENTS.into_iter().enumerate() {
+    for (at, client) in clients.iter().copied().enumerate() {
         if let Some(why) = Cli::missing(client) {
             facility::skip(&format!("networks of type ovn with {client}"), &why);
             continue;

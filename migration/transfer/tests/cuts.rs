@@ -24,7 +24,6 @@ use link::Faulty;
 use volume::{Contents, contents, difference, edit, make};
 
 /// Number of transfers, and how many of them run at once.
-const TRANSFERS: u64 = 200;
 const AT_ONCE: u64 = 8;
 
 /// A member with one pool.
@@ -157,10 +156,20 @@ fn is_root() -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn broken_transfers_end_whole_or_absent() {
+    transfers(48).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "make deep"]
+async fn many_broken_transfers_end_whole_or_absent() {
+    transfers(200).await;
+}
+
+async fn transfers(count: u64) {
     if !is_root() {
         return;
     }
-    for first in (0..TRANSFERS).step_by(usize::try_from(AT_ONCE).unwrap()) {
+    for first in (0..count).step_by(usize::try_from(AT_ONCE).unwrap()) {
         let started: Vec<_> =
             (first..first + AT_ONCE).map(|seed| basalt_runtime::spawn("transfer", transfer(seed))).collect();
         for task in started {
