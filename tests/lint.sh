@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 
 if [ "$(cat "$venv/installed" 2>/dev/null)" != "${tools[*]}" ]; then
     python3 -m venv --clear "$venv"
-    "$venv/bin/pip" install -q --disable-pip-version-check "${tools[@]}"
+    "$venv/bin/pip" install -q --no-compile --disable-pip-version-check "${tools[@]}"
     echo "${tools[*]}" >"$venv/installed"
 fi
 

@@ -119,7 +119,8 @@ if [ -n "$virtiofsd" ]; then
 fi
 if [ -n "$crate" ]; then
     echo "installing: $crate"
-    cargo install -q --locked --root /usr/local "$crate"
+    # Unoptimised, it is built in a fraction of the time, and is still faster than an emulated guest.
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install -q --locked --root /usr/local "$crate"
 fi
 if [ -n "$nextest" ]; then
     echo "installing: $nextest"

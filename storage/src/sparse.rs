@@ -14,6 +14,13 @@ pub(crate) const PAGE: usize = 4096;
 const STRETCH: u64 = 8 << 20;
 static ZEROS: [u8; 16 * PAGE] = [0; 16 * PAGE];
 
+/// Unlike `Vec::resize`, this is also fast in a debug build.
+pub(crate) fn append_zeros(bytes: &mut Vec<u8>, count: usize) {
+    for done in (0..count).step_by(ZEROS.len()) {
+        bytes.extend_from_slice(&ZEROS[..ZEROS.len().min(count - done)]);
+    }
+}
+
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
 }

@@ -23,6 +23,8 @@ use basalt_runtime::HostRunner;
 use basalt_storage::fake::FakeStore;
 use basalt_storage::testing::{self, Subject, make_files, open_root};
 use basalt_storage::{ErrorKind, Origin, StorageHost, Store, left_pools, open_pool, remove_pool, take_pool};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 
 use shifting::shifted_volumes;
 
@@ -244,12 +246,7 @@ async fn dir_refuses_foreign_directories() {
 
 /// Bytes that do not compress.
 fn noise(length: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut next = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()[0]
-    };
-    (0..length).map(|_| next()).collect()
+    let mut noise = vec![0; length];
+    StdRng::seed_from_u64(seed).fill_bytes(&mut noise);
+    noise
 }

@@ -31,7 +31,10 @@ fn play(client: &Cli, book: &str, variables: &serde_json::Value) -> u32 {
     let shell = ["unshare", "--mount", "--propagation=slave", "sh", "-ec", script, "sh"];
     let ansible = ["ansible-playbook", "-i", "localhost,", "-e", &variables, &book];
     let mut command = client.tool(&[&shell[..], &ansible[..]].concat());
-    command.env("ANSIBLE_NOCOLOR", "1").env("ANSIBLE_HOME", client.home().join("ansible"));
+    command
+        .env("ANSIBLE_NOCOLOR", "1")
+        .env("ANSIBLE_PIPELINING", "1")
+        .env("ANSIBLE_HOME", client.home().join("ansible"));
     command.env("SSL_CERT_FILE", client.home().join("server.crt"));
     let output = command.output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

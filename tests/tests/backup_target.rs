@@ -7,7 +7,6 @@ mod files;
 mod s3;
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -25,7 +24,7 @@ const SIZE: usize = 24 << 20;
 const NAS: &str = "/1.0/backup-targets/nas";
 
 /// Mode and content of every file in a directory.
-type Tree = BTreeMap<PathBuf, (u32, u64)>;
+type Tree = BTreeMap<PathBuf, (u32, u32)>;
 
 fn tree(directory: &Path) -> Tree {
     let mut found = Tree::new();
@@ -34,13 +33,13 @@ fn tree(directory: &Path) -> Tree {
         for entry in std::fs::read_dir(&next).unwrap() {
             let path = entry.unwrap().path();
             let about = path.symlink_metadata().unwrap();
-            let mut content = DefaultHasher::new();
+            let mut content = flate2::Crc::new();
             if about.is_dir() {
                 directories.push(path.clone());
             } else if about.is_file() {
-                std::fs::read(&path).unwrap().hash(&mut content);
+                content.update(&std::fs::read(&path).unwrap());
             }
-            found.insert(path.strip_prefix(directory).unwrap().to_owned(), (about.mode(), content.finish()));
+            found.insert(path.strip_prefix(directory).unwrap().to_owned(), (about.mode(), content.sum()));
         }
     }
     found

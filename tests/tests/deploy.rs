@@ -31,7 +31,7 @@ fn build(version: &str) -> TempDir {
     let mut script = Command::new(format!("{TREE}/node/debian/build.sh"));
     script.arg(testbed::programs()).arg(web::built().unwrap()).arg(debs.path()).env("DEB_VERSION", version);
     // The usual compression takes minutes for programs that are not optimised.
-    succeeds(script.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1"));
+    succeeds(script.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     debs
 }
 

@@ -4,7 +4,6 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +21,7 @@ const SIZE: usize = 32 << 20;
 const RATE: &str = "8MiB";
 
 /// Path of everything in a directory, with its mode, owners and content.
-type Tree = BTreeMap<PathBuf, (u32, u32, u32, u64)>;
+type Tree = BTreeMap<PathBuf, (u32, u32, u32, u32)>;
 
 fn tree(directory: &Path) -> Tree {
     let mut found = Tree::new();
@@ -31,14 +30,14 @@ fn tree(directory: &Path) -> Tree {
         for entry in std::fs::read_dir(&next).unwrap() {
             let path = entry.unwrap().path();
             let about = path.symlink_metadata().unwrap();
-            let mut content = DefaultHasher::new();
+            let mut content = flate2::Crc::new();
             if about.is_dir() {
                 directories.push(path.clone());
             } else if about.is_file() {
-                std::fs::read(&path).unwrap().hash(&mut content);
+                content.update(&std::fs::read(&path).unwrap());
             }
             let name = path.strip_prefix(directory).unwrap().to_owned();
-            found.insert(name, (about.mode(), about.uid(), about.gid(), content.finish()));
+            found.insert(name, (about.mode(), about.uid(), about.gid(), content.sum()));
         }
     }
     found

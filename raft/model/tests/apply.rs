@@ -69,16 +69,22 @@ fn run_as(
     let mut other = state.clone();
     let mut history = History::default();
     history.check(&ClusterState::default(), &state)?;
+    let mut bytes = encode(&state);
     for (now, op) in ops.iter().enumerate() {
         let command = command(&state, *op, now as u64 + 10);
         let before = state.clone();
-        let bytes = encode(&before);
         let verdict = state.apply(&command);
         prop_assert_eq!(&verdict, &other.apply(&command), "two replicas disagree on {:?}", command);
         let after = encode(&state);
         prop_assert_eq!(&after, &encode(&other), "two replicas differ after {:?}", command);
         if verdict.is_err() {
             prop_assert_eq!(&after, &bytes, "refused, but changed: {:?}", command);
+        }
+        let logged = Command::decode(&rmp_serde::to_vec_named(&command).unwrap()).unwrap();
+        prop_assert_eq!(&logged, &command);
+        // Most commands are refused, and the previous round has checked this state.
+        if now > 0 && after == bytes && state == before && other == state {
+            continue;
         }
         prop_assert_eq!(invariant::check(&state), Vec::<String>::new(), "after {:?}", command);
         // The invariant tolerates an excess, which for these only a recovery may cause.
@@ -89,11 +95,10 @@ fn run_as(
             }
         }
         history.check(&before, &state)?;
-        // From here on the second replica is one that was restored from a snapshot, and the command one read from a log.
+        // From here on the second replica is one that was restored from a snapshot.
         other = ClusterState::decode(&after).unwrap();
         prop_assert_eq!(&other, &state);
-        let logged = Command::decode(&rmp_serde::to_vec_named(&command).unwrap()).unwrap();
-        prop_assert_eq!(logged, command);
+        bytes = after;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use crate::Progress;
+use crate::sparse::append_zeros;
 
 const MAGIC: &[u8; 6] = b"basalt";
 /// Raised when older versions can no longer read the stream. Streams of all earlier versions stay readable: backups
@@ -184,7 +185,7 @@ impl Writer {
         while at < end {
             let space = self.space()?.min(usize::try_from(end - at).unwrap_or(usize::MAX));
             let start = self.block.len();
-            self.block.resize(start + space, 0);
+            append_zeros(&mut self.block, space);
             let mut filled = 0;
             while filled < space {
                 match file.read_at(&mut self.block[start + filled..], at + filled as u64) {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::root;
 
-/// Extended regular expressions, each with its replacement. Stored and wire names keep their spelling, so a word directly
+/// Perl-compatible regular expressions, each with its replacement. Stored and wire names keep their spelling, so a word directly
 /// after a quotation mark, a backtick, a slash, a hyphen, an underscore, `$` or `&` is allowed.
 const RETIRED: &[(&str, &str)] = &[
     ("folders?", "directory"),
@@ -51,9 +51,9 @@ const ALLOWED: &[&str] = &[
 fn retired_words_are_not_used() {
     let mut errors = Vec::new();
     for (words, replacement) in RETIRED {
-        let pattern = format!(r#"(^|[^[:alnum:]"`/_$&-])({words})\b"#);
+        let pattern = format!(r#"(?<![[:alnum:]"`/_$&-])({words})\b"#);
         let mut grep = Command::new("git");
-        grep.current_dir(root()).args(["grep", "-niE", &pattern, "--", "*.rs", "*.md"]).args(EXEMPT);
+        grep.current_dir(root()).args(["grep", "-niP", &pattern, "--", "*.rs", "*.md"]).args(EXEMPT);
         let output = grep.output().expect("git can be run");
         assert!(output.stderr.is_empty(), "git grep: {}", String::from_utf8_lossy(&output.stderr));
         let found = String::from_utf8_lossy(&output.stdout);

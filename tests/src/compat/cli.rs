@@ -128,6 +128,10 @@ impl Cli {
         for name in ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE", "SSL_CERT_DIR"] {
             command.env_remove(name);
         }
+        if self.client != Client::Basalt {
+            // Otherwise, a stock client parses all of the system's certificates for each command.
+            command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", self.home.join("authorities"));
+        }
         for name in ["http_proxy", "https_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"] {
             command.env_remove(name);
         }

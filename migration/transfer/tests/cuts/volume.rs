@@ -1,7 +1,7 @@
 //! Volumes with random files.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ pub(crate) fn contents(view: &TreeView) -> Contents {
         if visit == Visit::Leave {
             return Ok(());
         }
-        let mut hasher = DefaultHasher::new();
+        let mut hasher = crc32fast::Hasher::new();
         match found.kind {
             NodeKind::File => std::fs::read(root.join(path))?.hash(&mut hasher),
             NodeKind::Symlink => node.target()?.hash(&mut hasher),

@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use super::known::{Description, Sum};
 pub(super) use crate::changed_blocks::PIECE;
 use crate::copy::next_data;
-use crate::sparse::{PAGE, is_zero, runs};
+use crate::sparse::{PAGE, append_zeros, is_zero, runs};
 use crate::transfer::block::Writer;
 use crate::transfer::record::Run;
 
@@ -70,7 +70,8 @@ fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64
 
 /// Reads a piece. What lies beyond the end of the file is zeros, or with `whole` an error.
 pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, whole: bool) -> io::Result<()> {
-    piece.resize(length, 0);
+    piece.truncate(length);
+    append_zeros(piece, length - piece.len());
     let mut filled = 0;
     while filled < length {
         match file.read_at(&mut piece[filled..], at + filled as u64) {
