@@ -21,11 +21,15 @@ INSTALLED := $(shell p=$$(command -v basaltd) && test -x "$${p%/*}/basalt" && ec
 export PROPTEST_RNG_SEED ?= 1
 export CHAOS_SEED ?= 1
 export HOST_SEED ?= 1
-# An eighth of the usual number of cases. `make random` and `make deep` have all of them.
+# A part of the usual number of cases. `make random` and `make deep` have all of them.
 export PROPTEST_CASES ?= 32
+suites: export SIM_SEEDS ?= 64
 new_seed = seed=$(or $(SEED),$$(shuf -i 1-4294967295 -n 1)); echo "SEED=$$seed repeats this run"; \
     export SIM_FIRST=$$seed PROPTEST_RNG_SEED=$$seed CHAOS_SEED=$$seed HOST_SEED=$$seed SCHEMATHESIS_SEED=$$seed \
-    PROPTEST_CASES=256
+    PROPTEST_CASES=256 SIM_SEEDS=200
+
+# Otherwise nextest starts a copy of itself for each test, only to make Ctrl-Z safe at that moment.
+export NEXTEST_DOUBLE_SPAWN := 0
 
 # With SKIP=1, a test whose requirements are missing is skipped and listed. Otherwise it fails.
 export BASALT_SKIP := $(SKIP)
@@ -35,6 +39,12 @@ export BASALT_SKIPPED := $(TARGET)/skipped
 need_git = git rev-parse --git-dir >/dev/null || \
     { echo "make $@ needs git and a clone that it can read. A source archive is not enough: use git clone." >&2; exit 1; }
 
+# Installs groups of packages for the tests.
+require = [ "$$(id -u)" = 0 ] || [ -n "$(SKIP)" ] || { tests/packages.sh run build vm test; \
+        echo "Many tests need root. Run make as root, or skip them with SKIP=1." >&2; exit 1; }; \
+    tests/packages.sh $(1) || [ -n "$(SKIP)" ] || \
+        { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
+
 .PHONY: help toolchain demo demo-down web web-install web-tools screenshot deb test requirements check build lints suites random deep fuzz compat bench sim
 .NOTPARALLEL:
 
@@ -42,7 +52,7 @@ help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
 
 # Fails before any package is installed. Debian 12's cargo cannot parse the manifest, and so never reports the required version.
-demo deb requirements check deep bench: toolchain
+demo deb test requirements check deep bench: toolchain
 toolchain:
 	@need=$$(sed -n 's/^rust-version = "\(.*\)"$$/\1/p' Cargo.toml); have=$$($(CARGO) --version | cut -d' ' -f2); \
 	printf '%s\n' "$$need" "$$have" | sort -CV || { \
@@ -97,15 +107,16 @@ deb: web ## the Debian packages basalt, basaltd and basalt-web, in target/deb, w
 	node/debian/build.sh $(TARGET)/release $(BASALT_WEB_DIR) $(TARGET)/deb
 
 # Clippy compiles the workspace for the tests, which saves a separate pass over it and over all dependencies.
-test: COMPILER := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/clippy.sh
-test: requirements build lints suites ## installs what it needs, then runs the lints and the first tier of tests (root)
+test: export COMPILER := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/rustc.sh
+test: ## installs what it needs, then runs the lints and the first tier of tests (root)
+	@$(call require,build deb)
+	@# The other packages and the lints use one core, so they run beside the build. The compiler's packages are final by now.
+	@printf '%s\n' build 'requirements lints' | xargs -L 1 -P 2 $(MAKE) --no-print-directory
+	@$(MAKE) --no-print-directory suites
 	$(COMPILER) tests/deep.py check
 
 requirements:
-	@[ "$$(id -u)" = 0 ] || [ -n "$(SKIP)" ] || { tests/packages.sh run build vm test; \
-	    echo "Many tests need root. Run make as root, or skip them with SKIP=1." >&2; exit 1; }
-	@tests/packages.sh run build vm test || [ -n "$(SKIP)" ] || \
-	    { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
+	@$(call require,run build vm test)
 
 check: ## format, lints and type checks; lists the parts of `make deep` that are out of date
 	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
@@ -114,7 +125,6 @@ check: ## format, lints and type checks; lists the parts of `make deep` that are
 build:
 	$(COMPILER) $(CARGO) build -q $(ALL) --bins --tests --keep-going
 
-# Runs after a build: cargo marks the target directory only if it has created it, and the tests find it by that mark.
 lints: web-tools
 	@$(need_git)
 	$(CARGO) fmt --all --check

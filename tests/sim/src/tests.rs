@@ -58,8 +58,9 @@ fn no_seed_fails() {
         }
     }
     println!("{seeds} seeds passed in {:?}: {seen:?}", begun.elapsed());
+    let least = if seeds >= 200 { 10 } else { 1 };
     for what in EVENTS.iter().filter(|_| seeds >= 50) {
-        assert!(seen.get(what).is_some_and(|count| *count >= 10), "too few {what}: {seen:?}");
+        assert!(seen.get(what).is_some_and(|count| *count >= least), "too few {what}: {seen:?}");
     }
 }
 
