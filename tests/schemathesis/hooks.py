@@ -62,6 +62,9 @@ def before_call(context, case, kwargs):
     named = str((case.path_parameters or {}).get("fingerprint", "")).lower()
     if "/certificates/" in case.path and OWN.startswith(named):
         case.path_parameters["fingerprint"] = KNOWN["fingerprint"][0]
+    named = str((case.path_parameters or {}).get("name", "")).lower()
+    if "/identities/tls/" in case.path and (OWN.startswith(named) or named == "schemathesis"):
+        case.path_parameters["name"] = KNOWN["fingerprint"][0]
 
 
 @schemathesis.hook
