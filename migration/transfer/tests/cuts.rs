@@ -23,7 +23,7 @@ use uuid::Uuid;
 use link::Faulty;
 use volume::{Contents, contents, difference, edit, make};
 
-/// Number of transfers, and how many of them run at once.
+/// How many transfers run at once.
 const AT_ONCE: u64 = 8;
 
 /// A member with one pool.
