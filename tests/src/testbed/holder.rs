@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-/// Runs in the new mount namespace. A sysfs shows the links of the network namespace in which it was mounted.
+/// Runs in the new mount namespace. A sysfs shows the links of the network namespace in which it was mounted. Without
+/// securityfs, no container starts on a host with AppArmor.
 const SCRIPT: &str = "\
 set -e
 stage=$(mktemp -d)
@@ -14,6 +15,7 @@ mount -t tmpfs none $stage
 mkdir $stage/sys
 mount -t sysfs sysfs $stage/sys
 mount --rbind /sys/fs/cgroup $stage/sys/fs/cgroup
+[ ! -d /sys/kernel/security ] || mount --rbind /sys/kernel/security $stage/sys/kernel/security
 mount --rbind $stage/sys /sys
 umount -l $stage
 rmdir $stage

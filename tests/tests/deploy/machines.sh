@@ -52,6 +52,8 @@ create() {
 lxc.include = /usr/share/lxc/config/common.conf
 lxc.include = /usr/share/lxc/config/nesting.conf
 lxc.apparmor.profile = unconfined
+# It has no securityfs, and must not replace the profiles of this host.
+lxc.mount.entry = /dev/null sys/module/apparmor/parameters/enabled none bind,optional
 lxc.rootfs.path = dir:$root
 lxc.uts.name = $name
 # The hierarchies of the host. On version 1, systemd would assume that cpu and cpuacct are one.

@@ -27,6 +27,9 @@ pub(crate) fn in_netns<F: Future<Output = ()>>(own_sys: bool, test: impl FnOnce(
             mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), none)?;
             mount(Some(keep.path()), "/sys/fs/cgroup", none, bind, none)?;
             umount2(keep.path(), MntFlags::MNT_DETACH)?;
+            if std::fs::exists("/sys/module/apparmor").unwrap() {
+                mount(Some("securityfs"), "/sys/kernel/security", Some("securityfs"), MsFlags::empty(), none)?;
+            }
         }
         Ok(())
     };
