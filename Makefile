@@ -142,7 +142,7 @@ suites: build ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a fi
 random: requirements ## the random tests with a new seed, which it prints; SEED=n repeats one (root)
 	@$(new_seed); $(MAKE) suites ONLY='not binary(suites) | test(/^(chaos|host|migration|openapi)::/)'
 
-deep: ## one part of the second tier of tests: PART=name, or the one that is most out of date (root)
+deep: ## the second tier of tests: PART='name...', PART=all, or the part that is most out of date (root)
 	tests/packages.sh run build vm test deep
 	@$(need_git)
 	$(CARGO) build -q $(ALL) --bins --tests

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Runs the second tier of tests in parts, and records the results in docs/deep.md and the manual. See deep.toml.
 
-deep.py run [PART]    runs one part; by default, the one that is most out of date
+deep.py run [PART...] runs these parts; by default, the one that is most out of date
+deep.py run all       runs the parts that have not passed on this commit
 deep.py stale         lists the parts whose directories have changed since they last passed
 deep.py write         updates both pages after a change of deep.toml
 deep.py check         fails unless every ignored test belongs to a part
@@ -15,8 +16,10 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
@@ -28,6 +31,7 @@ STAMPS = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "deep-stamps"
 CARGO = os.environ.get("CARGO", "cargo")
 SELECTION = ["--workspace", "--profile", "deep", "--run-ignored", "only", "--cargo-quiet"]
 LIMIT_MINUTES = 20
+PAGES_LOCK = threading.Lock()
 HEADER = "| part | covers | last passed | commit | minutes | last run |\n|---|---|---|---|---|---|\n"
 MANUAL_HEADER = "| feature | runs on | parts | result |\n|---|---|---|---|\n"
 
@@ -40,6 +44,7 @@ class Part:
     covers: list[str]
     tests: str = ""
     command: str = ""
+    one_core: bool = False
 
 
 @dataclass
@@ -143,22 +148,49 @@ def run_steps(part: Part, stamps: Path) -> tuple[str, float]:
     return result, seconds
 
 
-def run(part: Part, parts: list[Part]) -> bool:
+def revision() -> tuple[str, str]:
+    """Returns the last commit of code, and the uncommitted changes. A commit of the results changes neither."""
+    commit = output("git", "log", "-1", "--format=%H", "--", ":!*.md")[:8]
     changes = output("git", "diff", "HEAD", "--", ":!*.md")
-    commit = output("git", "rev-parse", "--short=8", "HEAD").strip()
+    return commit + ("+" if changes else ""), changes
+
+
+def run(part: Part, parts: list[Part]) -> bool:
+    commit, changes = revision()
     stamps = STAMPS / part.name / hashlib.sha256((commit + changes).encode()).hexdigest()[:16]
     stamps.mkdir(parents=True, exist_ok=True)
     result, seconds = run_steps(part, stamps)
 
-    records, today = read_records(), datetime.datetime.now(datetime.UTC).date().isoformat()
-    if result == "passed":
-        shutil.rmtree(stamps.parent)
-        over = " (over the limit)" if seconds > LIMIT_MINUTES * 60 else ""
-        records[part.name] = Record(today, commit + ("+" if changes else ""), f"{seconds / 60:.1f}{over}")
-    records.setdefault(part.name, Record()).last_run = f"{today} {result}"
-    write(parts, records)
-    print(f"== {part.name}: {result}; see {PAGE.relative_to(ROOT)}")
+    with PAGES_LOCK:
+        records, today = read_records(), datetime.datetime.now(datetime.UTC).date().isoformat()
+        if result == "passed":
+            shutil.rmtree(stamps.parent)
+            over = " (over the limit)" if seconds > LIMIT_MINUTES * 60 else ""
+            records[part.name] = Record(today, commit, f"{seconds / 60:.1f}{over}")
+        records.setdefault(part.name, Record()).last_run = f"{today} {result}"
+        write(parts, records)
+    print(f"== {part.name}: {result}; see {PAGE.relative_to(ROOT)}", flush=True)
     return result == "passed"
+
+
+def run_several(selected: list[Part], parts: list[Part]) -> str | int:
+    """Runs the parts that use one core two at a time, and then each of the others alone."""
+    paired = [part for part in selected if part.one_core]
+    with ThreadPoolExecutor(2) as pool:
+        passed = dict(pool.map(lambda part: (part.name, run(part, parts)), paired))
+    passed |= {part.name: run(part, parts) for part in selected if not part.one_core}
+    failed = [name for name in passed if not passed[name]]
+    return f"Not passed: {' '.join(failed)}" if failed else 0
+
+
+def run_remaining(parts: list[Part]) -> str | int:
+    commit, changes = revision()
+    if changes:
+        return "The work tree has uncommitted changes. Commit them, so that all parts run on one commit."
+    records = read_records()
+    done = [name for name, record in records.items() if record.commit == commit and record.last_run.endswith("passed")]
+    print(f"== {len(done)} of {len(parts)} parts have passed on {commit}", flush=True)
+    return run_several([part for part in parts if part.name not in done], parts)
 
 
 def check(parts: list[Part], subprocesses: str) -> list[str]:
@@ -178,11 +210,13 @@ def main() -> str | int:
         case ["run"]:
             records = read_records()
             due = stale(parts, records) or sorted(parts, key=lambda part: last_tried(part, records))
-            return int(not run(due[0], parts))
-        case ["run", name] if name in by_name:
-            return int(not run(by_name[name], parts))
-        case ["run", name]:
-            return f"there is no part {name}; the parts are: {' '.join(by_name)}"
+            return run_several(due[:1], parts)
+        case ["run", "all"]:
+            return run_remaining(parts)
+        case ["run", *names]:
+            if unknown := [name for name in names if name not in by_name]:
+                return f"there is no part {unknown[0]}; the parts are: {' '.join(by_name)}"
+            return run_several([by_name[name] for name in dict.fromkeys(names)], parts)
         case ["stale"]:
             if due := stale(parts, read_records()):
                 print("Out of date, for `make deep PART=name`:", *(part.name for part in due))

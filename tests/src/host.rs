@@ -46,8 +46,6 @@ pub fn cargo() -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {
         cargo.env_remove(name);
     }
-    // Today's lints do not apply to earlier releases.
-    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     cargo
 }
 

@@ -115,6 +115,8 @@ fn build(revision: &str, profile: Profile, releases: &Path, into: &Path) -> Resu
         Profile::Release => ("release", "release"),
     };
     let mut cargo = host::cargo();
+    // Today's lints do not apply to earlier releases.
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     cargo
         .current_dir(&source)
         .args(["build", "--locked", "--workspace", "--profile", name, "--target-dir"])

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use basalt_tests::testbed::{basalt, basaltd, programs};
+use basalt_tests::testbed::{Options, Testbed, basalt, basaltd, programs};
 use basalt_tests::vm::{self, Job, Kind};
 use basalt_tests::{facility, host, image, require};
 use serde_json::Value;
@@ -16,32 +16,32 @@ const LIMIT: Duration = Duration::from_secs(3600);
 
 /// The suite that defines what a pool does, on ZFS in the kernel, where disks are zvols.
 #[test]
-#[ignore = "takes half an hour, and more the first time: make deep"]
+#[ignore = "make deep"]
 fn pools_conform_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
-    conforms(&["--exact", "conformance::zfs::conforms"]).unwrap();
-    conforms(&["--exact", "conformance::zfs::changed_blocks_are_reported"]).unwrap();
+    conforms("zfs::conforms").unwrap();
+    conforms("zfs::changed_blocks_are_reported").unwrap();
 }
 
 /// Crashes, out-of-space conditions and external changes there.
 #[test]
-#[ignore = "takes ten minutes: make deep"]
+#[ignore = "make deep"]
 fn pools_survive_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
-    conforms(&["--exact", "conformance::zfs::pools_survive"]).unwrap();
+    conforms("zfs::pools_survive").unwrap();
 }
 
 /// The same on plain directories, where only the kernel can limit their space.
 #[test]
-#[ignore = "takes half an hour: make deep"]
+#[ignore = "make deep"]
 fn plain_directories_conform_with_quotas_in_a_vm() {
     require!(facility::emulation());
-    conforms(&["--ignored", "--exact", "conformance::quotas::plain_directories_limit_files_by_projects"]).unwrap();
+    conforms("quotas::plain_directories_limit_files_by_projects").unwrap();
 }
 
 /// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
 #[test]
-#[ignore = "takes a quarter of an hour: make deep"]
+#[ignore = "make deep"]
 fn vms_run_on_kvm_and_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     let directory = tempfile::tempdir().unwrap();
@@ -55,41 +55,82 @@ fn vms_run_on_kvm_and_take_hardware_in_a_vm() {
         devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
     }
     let devices: Vec<String> = devices.split_whitespace().map(str::to_owned).collect();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/hardware.sh");
-    let files = &[script, tiny, basaltd().to_owned(), basalt().to_owned()];
+    let files = &[script("hardware.sh"), script("checks.sh"), tiny, basaltd().to_owned(), basalt().to_owned()];
     let command = "bash /job/hardware.sh";
-    vm::run(&Job { kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT }).unwrap();
+    vm::run(&Job { name: "hardware", kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT })
+        .unwrap();
 }
 
 /// The tests of the module `monitor`, also where this host has no KVM.
 #[test]
-#[ignore = "takes minutes: make deep"]
+#[ignore = "make deep"]
 fn tiny_guests_run_on_kvm_in_a_vm() {
     require!(facility::emulation());
     let files = &[std::env::current_exe().unwrap(), programs().join("basalt-vmm")];
-    let command = "sh -c 'modprobe kvm_amd npt=0 && BASALT_BIN_DIR=/job exec /job/suites-* --ignored --nocapture deep::monitor::'";
-    let output = vm::run(&Job { kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    let command = "BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture deep::monitor::";
+    let output =
+        vm::run(&Job { name: "monitor", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
     assert!(output.contains("3 passed") && !output.contains("skipped: "), "{output}");
 }
 
 /// MicroVMs with Linux on two members, with the stock clients: see the script.
 #[test]
-#[ignore = "takes half an hour: make deep"]
+#[ignore = "make deep"]
 fn microvms_run_fork_and_move_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    microvms("cluster jail memory fork life join move faults").unwrap();
+    microvms("microvms", "cluster jail memory fork life join move faults").unwrap();
 }
 
 /// The same with agents that are killed at their work.
 #[test]
-#[ignore = "takes half an hour: make deep"]
+#[ignore = "make deep"]
 fn microvms_survive_their_agents_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    microvms("cluster crashes join broken_moves").unwrap();
+    microvms("microvms-crashes", "cluster crashes join broken_moves").unwrap();
+}
+
+/// The testbed of `make demo` and `make test` on a stock Debian, which has AppArmor and cgroup v2.
+#[test]
+#[ignore = "make deep"]
+fn the_testbed_runs_containers_under_apparmor_in_a_vm() {
+    require!(facility::emulation());
+    let files = &[std::env::current_exe().unwrap(), basaltd().to_owned(), basalt().to_owned()];
+    let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start &&
+        BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture --exact deep::a_container_is_confined";
+    let output =
+        vm::run(&Job { name: "testbed", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    assert!(output.contains("1 passed"), "{output}");
+}
+
+#[test]
+#[ignore = "needs AppArmor: the test above runs it"]
+fn a_container_is_confined() {
+    let bed = Testbed::cluster(&Options::real(1)).unwrap();
+    let (node, file) = (&bed.nodes[0], bed.dir().join("busybox.tar.gz"));
+    image::busybox(&file).unwrap();
+    node.basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
+    node.basalt(&["launch", "busybox", "c", "-c", "limits.memory=64MiB"]).unwrap();
+    let seen =
+        node.basalt(&["exec", "c", "--", "cat", "/proc/self/attr/current", "/sys/fs/cgroup/memory.max"]).unwrap();
+    assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
+}
+
+/// The first-tier tests of the LXC driver there, except for the one that needs a compiler.
+#[test]
+#[ignore = "make deep"]
+fn the_lxc_driver_works_under_apparmor_in_a_vm() {
+    require!(facility::emulation());
+    let files = &[test_program("lxc").unwrap(), host::which("ethtool").unwrap()];
+    let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start && PATH=$PATH:/job /job/lxc-* --skip vsock";
+    vm::run(&Job { name: "lxc", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+}
+
+fn script(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep").join(name)
 }
 
 /// Runs these parts of the script.
-fn microvms(parts: &str) -> Result<()> {
+fn microvms(name: &str, parts: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (tiny, at) = (directory.path().join("tiny.tar.gz"), directory.path().to_str().context("a path is text")?);
     image::machine(&tiny)?;
@@ -97,14 +138,14 @@ fn microvms(parts: &str) -> Result<()> {
         "cd $0; tar -xf tiny.tar.gz; qemu-img convert rootfs.img raw; mcopy -i raw@@1M ::vmlinuz ::initrd.img .
         start=$(LC_ALL=C grep -abo 7zXZ vmlinuz | head -n 1); tail -c +${start%:*} vmlinuz | xz -d --single-stream >vmlinux";
     host::run(&["sh", "-ec", kernel, at])?;
-    let mut files = vec![tiny, Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/micro.sh")];
+    let mut files = vec![tiny, script("micro.sh"), script("checks.sh")];
     files.extend(["vmlinux", "initrd.img"].map(|name| directory.path().join(name)));
     files.extend(["basaltd", "basalt", "basalt-vmm"].map(|name| programs().join(name)));
     for client in ["incus", "lxc"] {
         files.push(host::which(client).with_context(|| format!("{client} is not installed"))?);
     }
     let command = &format!("bash /job/micro.sh {parts}");
-    vm::run(&Job { kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).map(drop)
+    vm::run(&Job { name, kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).map(drop)
 }
 
 /// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.
@@ -116,14 +157,15 @@ const HARDWARE: &str = "
     -device qemu-xhci,addr=12 -device usb-storage,drive=usb,serial=stick";
 
 /// Runs one test of the suite in the VM.
-fn conforms(arguments: &[&str]) -> Result<()> {
+fn conforms(name: &str) -> Result<()> {
     let suite = test_program("storage")?;
     let program = suite.file_name().context("a program has a name")?.to_string_lossy();
     let rules = "cp /job/basaltd.udev /etc/udev/rules.d/60-basaltd.rules && udevadm control --reload";
-    let test = format!("BASALT_EMULATED_HOST=1 exec /job/{program} {} --nocapture", arguments.join(" "));
+    let test =
+        format!("BASALT_EMULATED_HOST=1 exec /job/{program} --include-ignored --nocapture --exact conformance::{name}");
     let command = &format!("sh -c '{rules} && {test}'");
     let files = &[suite.clone(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/debian/basaltd.udev")];
-    let output = vm::run(&Job { kind: Kind::Zfs, files, command, devices: &[], limit: LIMIT })?;
+    let output = vm::run(&Job { name, kind: Kind::Zfs, files, command, devices: &[], limit: LIMIT })?;
     ensure!(output.contains("1 passed") && !output.contains("skipped: "), "{output}");
     Ok(())
 }

@@ -9,7 +9,8 @@ use basalt_tests::{facility, host, require, testbed, vm, web};
 
 fn run(script: &str, release: Option<&str>) {
     require!(facility::emulation().or_else(facility::machines));
-    let _guard = host::lock(vm::LOCK).unwrap();
+    // They share the saved state, and use two cores.
+    let _guard = host::lock("production-hosts").unwrap();
     // A short path, as those of sockets begin with it.
     let work = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/production/run.sh"));

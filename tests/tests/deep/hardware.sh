@@ -1,28 +1,10 @@
 #!/bin/bash
 # Runs as root in an emulated machine with KVM, /dev/vhost-vsock and an IOMMU, whose devices are listed in ../deep.rs.
-set -euo pipefail
-export PATH=/job:$PATH TERM=dumb
+. /job/checks.sh
 NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
 
-step() { echo "== $(date +%T) $*"; }
-fail() {
-    echo "failed: $*"
-    tail -n 15 agent.log /var/lib/basalt/qemu/*/{qemu,console}.log
-    exit 1
-}
-trap 'fail "$BASH_COMMAND"' ERR
-# soon COMMAND...: waits until it succeeds.
-soon() {
-    local end=$((SECONDS + 900))
-    until "$@" >last 2>&1; do
-        [ $SECONDS -lt $end ] || fail "$*: $(cat last)"
-        sleep 3
-    done
-}
-# refused TEXT COMMAND...: it has to fail, and to say so.
-refused() {
-    if "${@:2}" >last 2>&1 || ! grep -qF -- "$1" last; then fail "${*:2} does not say '$1': $(cat last)"; fi
-}
+deadline=400
+logs() { tail -n 15 agent.log /var/lib/basalt/qemu/*/{qemu,console}.log; }
 guest() { basalt exec v1 -- sh -c "$1" </dev/null; }
 has_driver() { [ "$(basename "$(readlink "/sys/bus/pci/devices/$1/driver")")" = "$2" ]; }
 has_stick() { compgen -G '/sys/bus/usb/drivers/usb-storage/*:1.0' >/dev/null; }
@@ -39,9 +21,7 @@ start_agent() {
 
 step "a member with KVM"
 modprobe -a kvm_amd vhost_vsock vhost_net tun
-# Its own test of KVM goes by the clock, which an emulated machine cannot keep up with.
-mkdir -p /run/basalt
-echo "{\"boot\": \"$(cat /proc/sys/kernel/random/boot_id)\", \"works\": true, \"at\": 0}" >/run/basalt/kvm.json
+trust_kvm
 start_agent
 basalt init --auto --name node --address 127.0.0.1:8443
 basalt image import /job/tiny.tar.gz --alias tiny

@@ -1,31 +1,11 @@
 #!/bin/bash
 # Runs as root in an emulated machine with KVM: two members in network namespaces, with microVMs. Arguments: the parts to run.
-set -euo pipefail
-export PATH=/job:$PATH TERM=dumb
+. /job/checks.sh
 QUICK="quiet mitigations=off no_timer_check cryptomgr.notests"
 SMALL="-c limits.memory=192MiB -c migration.stateful=true -c security.agent.metrics=false -d root,size=300MiB"
 
-step() { echo "== $(date +%T) $*"; }
-fail() {
-    echo "failed: $*"
-    tail -n 8 m?.log /var/lib/m?/micro/*/{vmm,console}.log
-    exit 1
-} >&2
-set -E
-trap '[ $BASH_SUBSHELL != 0 ] || fail "line ${BASH_LINENO[0]}, $LINENO: $BASH_COMMAND"' ERR
-# soon COMMAND...: waits until it succeeds.
-soon() {
-    local end=$((SECONDS + 400))
-    until "$@" >last 2>&1; do
-        [ $SECONDS -lt $end ] || fail "$*: $(cat last)"
-        sleep 3
-    done
-}
-# refused TEXT COMMAND...: it has to fail, and to say so.
-refused() {
-    if "${@:2}" >last 2>&1 || ! grep -qF -- "$1" last; then fail "${*:2} does not say '$1': $(cat last)"; fi
-}
-same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
+deadline=300
+logs() { tail -n 8 m?.log /var/lib/m?/micro/*/{vmm,console}.log; }
 # The stock clients, and ours, at the first member.
 incus() { INCUS_SOCKET=/var/lib/m1/unix.socket command incus -q "$@" </dev/null; }
 lxc() { LXD_SOCKET=/var/lib/m1/unix.socket command lxc -q "$@" </dev/null; }
@@ -46,10 +26,10 @@ start_agent() {
 killed_when() {
     "${@:3}" >interrupted 2>&1 &
     local client=$!
-    local end=$((SECONDS + 400))
+    local end=$((SECONDS + deadline))
     until eval "$2" >/dev/null 2>&1; do
-        [ $SECONDS -lt $end ] || fail "${*:3} has not come to '$2'"
-        kill -0 $client 2>/dev/null || fail "${*:3} has ended before '$2': $(cat interrupted)"
+        [ $SECONDS -lt $end ] || { fail "${*:3} has not come to '$2'" && break; }
+        kill -0 $client 2>/dev/null || { fail "${*:3} has ended before '$2': $(cat interrupted)" && break; }
         sleep 0.1
     done
     kill -9 "$(cat "$1.pid")"
@@ -60,12 +40,8 @@ monitors() { [ "$(pgrep -c -x basalt-vmm)" = "$1" ]; }
 
 cluster() {
     step "a member with KVM, and room for another one on the same network"
-    # With nested paging, the emulator hangs or crashes within minutes.
-    modprobe kvm_amd npt=0
-    modprobe tun
-    # The members' own test of KVM goes by the clock, which an emulated machine cannot keep up with.
-    mkdir -p /run/basalt
-    echo "{\"boot\": \"$(cat /proc/sys/kernel/random/boot_id)\", \"works\": true, \"at\": 0}" >/run/basalt/kvm.json
+    modprobe -a kvm_amd tun
+    trust_kvm
     ip netns add m1
     ip netns add m2
     ip link add uplink netns m1 type veth peer name uplink netns m2
@@ -294,7 +270,7 @@ faults() {
     same "$(head -qc 8 loop.raw disk.raw | xargs)" "written written"
     inside v1 'busybox blkdiscard /dev/vdb'
     same "$(awk '{ print $14 }' "/sys/block/$(losetup -nO NAME -j loop.raw | cut -d / -f 3)/stat") $(stat -c %b loop.raw)" "16384 0"
-    refused "stop it first; the change was not saved" incus config device remove v1 more
+    refused "cannot lose it while it runs" incus config device remove v1 more
     refused "cannot lose it while it runs" incus profile device remove default eth0
     incus profile create held
     incus profile device add held more disk "source=$PWD/disk.raw"
