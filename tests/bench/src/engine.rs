@@ -24,13 +24,17 @@ pub fn measure(report: &mut Report) -> Result<()> {
     println!("containers: one node, dir pool");
     let bed = Testbed::cluster(&Options::real(1))?;
     let node = &bed.nodes[0];
-    start(report, &bed, node)?;
+    let [ours, bare] = starts(&bed, STARTS)?;
+    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.2));
+    let figure = format!("container start: p99 of {STARTS}");
+    report.ratio((&figure, "ms"), &ours.p99(), ("bare lxc-start", &bare.p99()), None);
     create(report, node)
 }
 
 /// Alternates (A-B-B-A) between a start through the API, until its operation ends, and `lxc-start` with the
-/// configuration that the agent wrote.
-fn start(report: &mut Report, bed: &Testbed, node: &Node) -> Result<()> {
+/// configuration that the agent wrote. Returns the times of both, in this order.
+pub(crate) fn starts(bed: &Testbed, rounds: usize) -> Result<[Sample; 2]> {
+    let node = &bed.nodes[0];
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
     node.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
@@ -42,7 +46,7 @@ fn start(report: &mut Report, bed: &Testbed, node: &Node) -> Result<()> {
     std::fs::copy(&config, &copy).context("copy the configuration")?;
     api.act("bench", "stop", true)?;
     let (mut ours, mut bare) = (Sample::default(), Sample::default());
-    for round in 0..STARTS {
+    for round in 0..rounds {
         if round % 2 == 0 {
             ours.push_time(start_by_api(&api)?);
             bare.push_time(start_by_lxc(node, bed.dir(), &copy)?);
@@ -52,10 +56,7 @@ fn start(report: &mut Report, bed: &Testbed, node: &Node) -> Result<()> {
         }
     }
     api.delete("bench")?;
-    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.2));
-    let figure = format!("container start: p99 of {STARTS}");
-    report.ratio((&figure, "ms"), &ours.p99(), ("bare lxc-start", &bare.p99()), None);
-    Ok(())
+    Ok([ours, bare])
 }
 
 fn config_of(node: &Node) -> Result<PathBuf> {

@@ -7,6 +7,7 @@
 // The ban on host commands outside the command runner is for the product.
 #![allow(clippy::disallowed_methods)]
 
+pub mod apparmor;
 pub mod backups;
 pub mod busy;
 pub mod cluster;

@@ -9,16 +9,17 @@ use basalt_tests::testbed;
 
 use super::busy::Watch;
 use super::{
-    Report, backups, cluster, disk, earlier, engine, front, growth, live, members, micro, moves, northbound, number,
-    ovsdb, page, plug, pools, raft, setting, snapshots, soak, span, streams, vms, web,
+    Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, live, members, micro, moves, northbound,
+    number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, span, streams, vms, web,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 22] = [
+const PARTS: [Part; 23] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
+    ("apparmor", apparmor::measure),
     ("cluster", cluster::measure),
     ("growth", growth::measure),
     ("members", members::measure),
