@@ -21,6 +21,10 @@ case $1 in
         mkdir -p tests/sanity
         version=$(python3 -c 'from ansible.release import __version__; print(__version__.rsplit(".", 1)[0])')
         printf '%s validate-modules:missing-gplv3-license\n' plugins/{inventory,lookup,modules}/*.py >"tests/sanity/ignore-$version.txt"
-        ansible-test sanity --python "$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')"
+        # It would download pip from a server of Ansible. Python's own copy works wherever a package index is reachable.
+        mkdir -p "$scratch/.ansible/test/cache"
+        echo 'import ensurepip; ensurepip.bootstrap()' >"$scratch/.ansible/test/cache/get_pip_24_2.py"
+        ln -s ~/.config ~/.cache "$scratch"
+        HOME=$scratch ansible-test sanity --python "$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')"
         ;;
 esac </dev/null 2>&1 | cat
