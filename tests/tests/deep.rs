@@ -20,6 +20,13 @@ const LIMIT: Duration = Duration::from_secs(3600);
 fn pools_conform_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
     conforms("zfs::conforms").unwrap();
+}
+
+/// What incremental backups of zvols rely on.
+#[test]
+#[ignore = "make deep"]
+fn zvols_report_changed_blocks_in_a_vm() {
+    require!(facility::emulation());
     conforms("zfs::changed_blocks_are_reported").unwrap();
 }
 

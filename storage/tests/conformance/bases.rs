@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::delta::{self, State};
 use basalt_storage::{Content, Error, NewVolume, Origin, Point, StorageHost, Store, disk_of, open_pool, remove_pool};
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::conformance::{id, noise};
 
@@ -26,6 +26,18 @@ fn bytes_read() -> u64 {
 async fn open(store: &Store, volume: VolumeId) -> File {
     let view = store.snapshots.view(volume, Point::Now).await.unwrap();
     File::options().write(true).open(disk_of(&view).unwrap().unwrap()).unwrap()
+}
+
+/// Frees the last MiB. Neither zvols nor zfs-fuse can punch holes.
+async fn free_the_end(disk: &File) {
+    if disk.metadata().unwrap().is_file() {
+        disk.set_len(SIZE - MIB - 5).unwrap();
+        disk.set_len(SIZE).unwrap();
+    } else {
+        let device = format!("/proc/{}/fd/{}", std::process::id(), disk.as_raw_fd());
+        let discard = Invocation::new("blkdiscard").args(["--force", "--offset", &(SIZE - MIB).to_string(), &device]);
+        HostRunner.run(discard).await.unwrap();
+    }
 }
 
 /// Describes the disk as a backup does, and checks that against a complete read. Returns whether it has read little.
@@ -74,11 +86,7 @@ pub(crate) async fn changed_blocks(
     store.snapshots.take(volume, taken).await?;
     assert!(store.volumes.usage(volume).await? < used + MIB / 2);
     assert_eq!(store.snapshots.list(volume).await?, [taken]);
-    if fallocate(&disk, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, SIZE - MIB, MIB).is_err() {
-        // zfs-fuse frees blocks only like this.
-        disk.set_len(SIZE - MIB - 5).unwrap();
-        disk.set_len(SIZE).unwrap();
-    }
+    free_the_end(&disk).await;
     drop(disk);
     assert!(describe(&store, key, &mut map).await?, "only changes are read");
     assert!(!describe(&store, key, &mut outdated).await?, "this map is of another state than the base");
