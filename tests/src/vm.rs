@@ -66,7 +66,7 @@ pub fn image(release: Option<&str>) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Runs a job on one core, and returns its output. Builds the VM first, which takes up to 15 minutes the first time.
+/// Runs a job, and returns its output. Builds the VM first, which takes up to 15 minutes the first time.
 ///
 /// # Errors
 /// If the VM cannot be built, or the job fails or times out. The error contains the end of the output.
@@ -94,9 +94,9 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     let seconds = job.limit.as_secs().to_string();
     let drive = |path: &Path, options: &str| format!("if=virtio,format=raw,file={},{options}", path.display());
     let path = |name: &str| directory.join(name).display().to_string();
-    // Nested guests last only with Debian's own QEMU, with one thread, and without nested paging.
+    // Nested guests last only with Debian's own QEMU, with a thread for each CPU, and without nested paging.
     let emulator = path("emulator/usr/bin/qemu-system-x86_64");
-    let line = ["timeout", "--foreground", &seconds, &emulator, "-accel", "tcg,thread=single,tb-size=1024"];
+    let line = ["timeout", "--foreground", &seconds, &emulator, "-accel", "tcg,thread=multi,tb-size=1024"];
     let hardware = ["-nodefaults", "-display", "none", "-no-reboot"];
     let rest = [
         ("-kernel", path("kernel")),

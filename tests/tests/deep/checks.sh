@@ -30,8 +30,9 @@ refused() {
 
 same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
 
-# The agent's own test of KVM has a deadline that an emulated host misses.
-trust_kvm() {
+# Raft and the agent's test of KVM have deadlines that an emulated host misses.
+relax_deadlines() {
+    printf 'heartbeat_ms = 1000\nelection_min_ms = 20000\nelection_max_ms = 30000\n' >slow.toml
     mkdir -p /run/basalt
     echo "{\"boot\": \"$(cat /proc/sys/kernel/random/boot_id)\", \"works\": true, \"at\": 0}" >/run/basalt/kvm.json
 }

@@ -3,7 +3,7 @@
 . /job/checks.sh
 NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
 
-deadline=400
+deadline=300
 logs() { tail -n 15 agent.log /var/lib/basalt/qemu/*/{qemu,console}.log; }
 guest() { basalt exec v1 -- sh -c "$1" </dev/null; }
 has_driver() { [ "$(basename "$(readlink "/sys/bus/pci/devices/$1/driver")")" = "$2" ]; }
@@ -14,14 +14,14 @@ started_with() { grep -qaF -- "$2" "/proc/$(qemu "$1")/cmdline"; }
 # memory INSTANCE FIELD: in MiB.
 memory() { awk -v field="$2:" '$1 == field { print int($2 / 1024) }' "/proc/$(qemu "$1")/smaps_rollup"; }
 start_agent() {
-    basaltd >>agent.log 2>&1 &
+    basaltd --config slow.toml >>agent.log 2>&1 &
     agent=$!
     soon basalt query /1.0
 }
 
 step "a member with KVM"
 modprobe -a kvm_amd vhost_vsock vhost_net tun
-trust_kvm
+relax_deadlines
 start_agent
 basalt init --auto --name node --address 127.0.0.1:8443
 basalt image import /job/tiny.tar.gz --alias tiny

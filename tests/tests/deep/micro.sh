@@ -17,7 +17,6 @@ monitor() { incus query "/1.0/instances/$1/state" | sed -n 's/.*"pid": \([0-9]*\
 boot_id() { inside "$1" 'cat /proc/sys/kernel/random/boot_id'; }
 is_online() { inside "$1" 'ping -c 1 -W 5 $(ip route | awk "/^default/ { print \$3; exit }")'; }
 start_agent() {
-    printf 'heartbeat_ms = 1000\nelection_min_ms = 20000\nelection_max_ms = 30000\n' >slow.toml
     nsenter --net="/run/netns/$1" basaltd --config slow.toml --state-dir "/var/lib/$1" --cgroup-prefix "$1" >>"$1.log" 2>&1 &
     echo $! >"$1.pid"
     MEMBER=$1 soon basalt query /1.0
@@ -41,7 +40,7 @@ monitors() { [ "$(pgrep -c -x basalt-vmm)" = "$1" ]; }
 cluster() {
     step "a member with KVM, and room for another one on the same network"
     modprobe -a kvm_amd tun
-    trust_kvm
+    relax_deadlines
     ip netns add m1
     ip netns add m2
     ip link add uplink netns m1 type veth peer name uplink netns m2
