@@ -35,6 +35,8 @@ killed_when() {
     start_agent "$1"
     wait $client || true
 }
+# A report is committed just after the state has changed.
+reports() { basalt info v1 | grep -F "$1"; }
 monitors() { [ "$(pgrep -c -x basalt-vmm)" = "$1" ]; }
 
 cluster() {
@@ -114,12 +116,11 @@ life() {
     step "a panic is reported until a reboot from inside; a clean stop and a start"
     # As the driver would, which the image lacks.
     inside v1 '[ -d /sys/bus/platform/devices/QEMU0001:00 ] && printf "\\1" | dd of=/dev/port bs=1 seek=$((0x505))'
-    has_crashed() { basalt info v1 | grep -F '(panic)'; }
-    soon has_crashed
+    soon reports '(panic)'
     inside v1 'sync; echo marker >/dev/ttyS0; reboot -f' || true
     rebooted() { local now; now=$(boot_id v1) && [ "$now" != "$boot" ]; }
     soon rebooted
-    soon eval '! has_crashed'
+    soon eval "! reports '(panic)'"
     incus console v1 --show-log | grep -q marker
     inside v1 'echo kept >/root/note'
     lxc stop v1 --timeout 300
@@ -269,7 +270,7 @@ faults() {
     same "$(head -qc 8 loop.raw disk.raw | xargs)" "written written"
     inside v1 'busybox blkdiscard /dev/vdb'
     same "$(awk '{ print $14 }' "/sys/block/$(losetup -nO NAME -j loop.raw | cut -d / -f 3)/stat") $(stat -c %b loop.raw)" "16384 0"
-    refused "cannot lose it while it runs" incus config device remove v1 more
+    refused "stop it first; the change was not saved" incus config device remove v1 more
     refused "cannot lose it while it runs" incus profile device remove default eth0
     incus profile create held
     incus profile device add held more disk "source=$PWD/disk.raw"
@@ -279,7 +280,7 @@ faults() {
     inside v1 'dd if=/dev/vdc of=/dev/null bs=4096 skip=100 count=1 iflag=direct' || true
     soon has v1 s STOPPED
     soon sh -c 'grep -q "more has shrunk" /var/lib/m1/micro/*/vmm.log'
-    basalt info v1 | grep -q "more has shrunk"
+    soon reports "more has shrunk"
 
     step "a full disk of the member pauses it, and no write is lost"
     mkdir small
@@ -292,7 +293,7 @@ faults() {
     soon inside v1 '[ $(nproc) = 2 ]'
     inside v1 'cat /root/data /root/data >/dev/vdb; sync' &
     soon has v1 s FROZEN
-    basalt info v1 | grep -q "no room for its disk more"
+    soon reports "no room for its disk more"
     mount -o remount,size=8M small
     incus start v1
     soon sh -c 'cat sent sent | cmp -n 2M - small/disk.raw'
