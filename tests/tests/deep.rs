@@ -128,7 +128,8 @@ fn a_container_is_confined() {
 fn the_lxc_driver_works_under_apparmor_in_a_vm() {
     require!(facility::emulation());
     let files = &[test_program("lxc").unwrap(), host::which("ethtool").unwrap()];
-    let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start && PATH=$PATH:/job /job/lxc-* --skip vsock";
+    let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start && cp /job/ethtool /sbin &&
+        /job/lxc-* --nocapture --color never --skip vsock";
     vm::run(&Job { name: "lxc", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
 }
 

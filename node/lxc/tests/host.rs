@@ -124,7 +124,8 @@ async fn limits_are_applied_at_start_and_live() {
     let read = |one, two| control(&bed, &guest, one, two);
     assert_eq!(read("memory.limit_in_bytes", "memory.max"), (128u64 << 20).to_string());
     assert_eq!(read("pids.max", "pids.max"), "max");
-    assert_ne!(read("cpuset.cpus", "cpuset.cpus"), "0");
+    let has_one_cpu = std::thread::available_parallelism().unwrap().get() == 1;
+    assert!(has_one_cpu || read("cpuset.cpus", "cpuset.cpus") != "0");
     assert!(["-1", "max 100000"].contains(&read("cpu.cfs_quota_us", "cpu.max").as_str()));
     assert!(["512", "50"].contains(&cpu_weight(&bed, &guest).as_str()));
 

@@ -144,7 +144,8 @@ async fn exec_ends_with_its_process_while_a_background_job_runs_on() {
     launch(&driver, &guest).await;
     for (terminal, job) in [(None, "4321"), (Some((80, 24)), "5432")] {
         // Without the trap, the end of a terminal's first process would end the job, too.
-        let script = format!("trap '' HUP; sleep {job} & busybox seq 1000; exit 3");
+        // The output ends without a line break, as the process ends only after the last byte has been read.
+        let script = format!("trap '' HUP; sleep {job} & busybox seq 999; echo -n 1000; exit 3");
         let mut request = testing::request(&["sh", "-c", &script]);
         request.terminal = terminal;
         let (io, mut process) = access(&driver).exec(guest.id, request).await.unwrap();

@@ -135,6 +135,7 @@ async fn with_a_shared_hardware_address() {
         return;
     }
     ip("link delete probe").await.unwrap();
+    ip("link set lo up").await.unwrap();
     ip("address add 192.0.2.1/24 dev up0").await.unwrap();
     let forward = Invocation::new("/bin/sh").args(["-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"]);
     HostRunner.run(forward).await.unwrap();

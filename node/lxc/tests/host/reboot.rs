@@ -106,7 +106,8 @@ async fn a_reboot_that_fails_says_why() {
     launch(&driver, &guest).await;
     std::fs::remove_dir(&data).unwrap();
     sh(&driver, guest.id, "reboot").await;
-    let deadline = Instant::now() + Duration::from_secs(30);
+    // On an emulated host, LXC takes long to compile its AppArmor profile.
+    let deadline = Instant::now() + Duration::from_secs(120);
     let ended = loop {
         let now = testing::status(&driver, guest.id).await;
         if now.state == State::Stopped {

@@ -6,6 +6,7 @@ use basalt_driver::{InstanceDriver, Syscalls, testing};
 use basalt_lxc::LxcDriver;
 use basalt_model::InstanceId;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
+use nix::libc;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 
 use crate::bed::{FORCE, RootKind, TestBed, launch, sh, text};
@@ -55,17 +56,22 @@ async fn those_of_other_architectures_can_be_denied() {
 }
 
 /// Gives this thread, and all that it starts, a filter like `SystemCallFilter=` of the packaged unit.
+#[expect(unsafe_code, reason = "seccompiler also sets no_new_privs, under which AppArmor refuses to change profiles")]
 fn inherit_filter() {
-    let (rules, denied) = ([(nix::libc::SYS_kexec_load, Vec::new())].into(), SeccompAction::Errno(1));
+    let (rules, denied) = ([(libc::SYS_kexec_load, Vec::new())].into(), SeccompAction::Errno(1));
     let filter = SeccompFilter::new(rules, SeccompAction::Allow, denied, TargetArch::x86_64).unwrap();
-    seccompiler::apply_filter(&BpfProgram::try_from(filter).unwrap()).unwrap();
+    let mut code = BpfProgram::try_from(filter).unwrap();
+    let program = libc::sock_fprog { len: code.len().try_into().unwrap(), filter: code.as_mut_ptr().cast() };
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: the kernel only reads the instructions, which have its layout and outlive the call.
+    assert_eq!(unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) }, 0);
 }
 
 /// By default, LXC silently loads no profile into a process that has a filter.
 #[tokio::test]
 async fn the_profile_holds_if_the_agent_has_a_filter_of_its_own() {
-    inherit_filter();
     let Some(bed) = TestBed::new() else { return };
+    inherit_filter();
     let driver = bed.driver();
     for kind in [RootKind::Privileged, RootKind::Mapped] {
         let mut guest = bed.guest(kind);
