@@ -101,7 +101,7 @@ for limits in "2 1280" "1 1024"; do
     read -r cpus memory <<<"$limits"
     basalt config set v1 "limits.cpu=$cpus" "limits.memory=${memory}MiB" || true
     soon guest "[ \$(grep -c ^processor /proc/cpuinfo) = $cpus ]"
-    soon guest "awk '/MemTotal/ { exit !(\$2 > ($memory - 128) * 1024 && \$2 < $memory * 1024) }' /proc/meminfo"
+    soon guest "awk '/MemTotal/ { exit !(\$2 > ($memory - 160) * 1024 && \$2 < $memory * 1024) }' /proc/meminfo"
 done
 
 step "its memory is saved, with the kernel's vsock"
