@@ -22,6 +22,8 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet mitigations=off panic=-1 no_timer_check tsc=reliable cryptomgr.notests norandmaps init_on_alloc=0";
 /// What the VM prints last.
 const ENDED: &str = "== ended with ";
+/// With nested guests, the emulated CPU sometimes halts for good. The watchdog then ends the emulator.
+const WATCHDOG: &str = "modprobe i6300esb && busybox watchdog -t 10 -T 120 /dev/watchdog";
 /// Space on a job's disk in addition to its files.
 const SPARE_BYTES: u64 = 16 << 20;
 
@@ -97,7 +99,7 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     // Nested guests last only with Debian's own QEMU, with a thread for each CPU, and without nested paging.
     let emulator = path("emulator/usr/bin/qemu-system-x86_64");
     let line = ["timeout", "--foreground", &seconds, &emulator, "-accel", "tcg,thread=multi,tb-size=1024"];
-    let hardware = ["-nodefaults", "-display", "none", "-no-reboot"];
+    let hardware = ["-nodefaults", "-display", "none", "-no-reboot", "-device", "i6300esb"];
     let rest = [
         ("-kernel", path("kernel")),
         ("-initrd", path("initrd")),
@@ -119,7 +121,12 @@ pub fn run(job: &Job<'_>) -> Result<String> {
         Ok(output)
     } else {
         let lines: Vec<&str> = output.lines().collect();
-        bail!("{}\n{ran:?}", lines[lines.len().saturating_sub(60)..].join("\n"))
+        let cause = match ran {
+            Err(error) => format!("The emulator has failed or timed out: {error:#}"),
+            Ok(_) if output.contains(ENDED) => "The job has failed.".to_owned(),
+            Ok(_) => "The emulated host has hung or crashed. Run the part again.".to_owned(),
+        };
+        bail!("{}\n{cause}", lines[lines.len().saturating_sub(60)..].join("\n"))
     }
 }
 
@@ -132,7 +139,7 @@ fn script(job: &Job<'_>, socket: &Path) -> String {
         None => "false".to_owned(),
     };
     let run = format!("RUST_BACKTRACE=1 {} || {{ inspect; false; }}", job.command);
-    format!("#!/bin/bash\ninspect() {{ {inspect}; }}\nexport -f inspect\n{run}\n")
+    format!("#!/bin/bash\ninspect() {{ {inspect}; }}\nexport -f inspect\n{WATCHDOG}\n{run}\n")
 }
 
 /// Makes a disk with the files of a job, and the script that runs it.
