@@ -46,26 +46,20 @@ fn plain_directories_conform_with_quotas_in_a_vm() {
     conforms("quotas::plain_directories_limit_files_by_projects").unwrap();
 }
 
-/// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
+/// VMs on KVM, with PCI and USB devices and NUMA nodes of their member.
 #[test]
 #[ignore = "make deep"]
-fn vms_run_on_kvm_and_take_hardware_in_a_vm() {
+fn vms_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    let directory = tempfile::tempdir().unwrap();
-    let tiny = directory.path().join("tiny.tar.gz");
-    image::machine(&tiny).unwrap();
-    let mut devices = HARDWARE.to_owned();
-    for name in ["pci", "usb"] {
-        let (disk, mut content) = (directory.path().join(name), format!("{name} disk").into_bytes());
-        content.resize(1 << 20, 0);
-        std::fs::write(&disk, content).unwrap();
-        devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
-    }
-    let devices: Vec<String> = devices.split_whitespace().map(str::to_owned).collect();
-    let files = &[script("hardware.sh"), script("checks.sh"), tiny, basaltd().to_owned(), basalt().to_owned()];
-    let command = "bash /job/hardware.sh";
-    vm::run(&Job { name: "hardware", kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT })
-        .unwrap();
+    hardware("passthrough").unwrap();
+}
+
+/// Hot-plug, saved memory, CPU baselines and Hyper-V enlightenments.
+#[test]
+#[ignore = "make deep"]
+fn vms_run_on_kvm_in_a_vm() {
+    require!(facility::emulation().or_else(facility::machines));
+    hardware("processors").unwrap();
 }
 
 /// The tests of the module `monitor`, also where this host has no KVM.
@@ -154,6 +148,26 @@ fn microvms(name: &str, parts: &str) -> Result<()> {
     }
     let command = &format!("bash /job/micro.sh {parts}");
     vm::run(&Job { name, kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).map(drop)
+}
+
+/// Runs one part of the script.
+fn hardware(part: &str) -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let tiny = directory.path().join("tiny.tar.gz");
+    image::machine(&tiny)?;
+    let mut devices = HARDWARE.to_owned();
+    for name in ["pci", "usb"] {
+        let (disk, mut content) = (directory.path().join(name), format!("{name} disk").into_bytes());
+        content.resize(1 << 20, 0);
+        std::fs::write(&disk, content)?;
+        devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
+    }
+    let devices: Vec<String> = devices.split_whitespace().map(str::to_owned).collect();
+    let (hyperv, source) = (directory.path().join("hyperv"), script("hyperv.s"));
+    host::run(&["cc", "-nostdlib", "-static", "-o", &hyperv.to_string_lossy(), &source.to_string_lossy()])?;
+    let files = &[script("hardware.sh"), script("checks.sh"), tiny, hyperv, basaltd().to_owned(), basalt().to_owned()];
+    let command = &format!("bash /job/hardware.sh {part}");
+    vm::run(&Job { name: part, kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT }).map(drop)
 }
 
 /// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.
