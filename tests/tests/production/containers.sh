@@ -89,4 +89,4 @@ is_limited
 step "a purge stops them, and keeps their data"
 guest=$(pid_of h2 web)
 has "$(on h2 'dpkg --purge basaltd 2>&1')" 'keeping /var/lib/basalt'
-on h2 "test ! -e /proc/$guest -a -s /var/lib/basalt/disks/default.*"
+on h2 "test ! -e /proc/$guest -a -s /var/lib/basalt/disks/default.[ib]*"  # .img or .btrfs
