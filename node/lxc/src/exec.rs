@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 
 use crate::driver::{LxcDriver, step};
-use crate::process::{PidFd, Process};
+use crate::process::{PidFd, Process, is_before_exec};
 use crate::sealed::{Sealed, lacks_host_root};
 use crate::seccomp;
 use detach::detach_after;
@@ -226,8 +226,8 @@ struct LxcProcess {
 }
 
 impl LxcProcess {
-    /// Waits until LXC's program runs and, with `inside`, until its process is in the guest; or until the program has
-    /// ended.
+    /// Waits until LXC's program runs and, with `inside`, until its process has become the command; or until the program
+    /// has ended.
     async fn wait_until_started(&mut self, inside: bool) -> io::Result<()> {
         let Some(child) = self.child else { return Ok(()) };
         let deadline = Instant::now() + ENTER_TIMEOUT;
@@ -241,6 +241,7 @@ impl LxcProcess {
                 let engine = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
                 self.engine = with_pidfd(engine)?;
             }
+            let is_late = Instant::now() > deadline;
             if let Some((engine, _)) = &self.engine {
                 if inside && self.inner.is_none() {
                     let is_inside = |child: &Process| child.pid_namespace_depth() > engine.pid_namespace_depth();
@@ -248,11 +249,13 @@ impl LxcProcess {
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
                 let started = !inside || self.inner.is_some() || self.terminal.is_some() && engine.has_zombie_inside();
-                if started && self.make_raw()? {
+                // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
+                let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| is_before_exec(*inner));
+                if started && !is_early && self.make_raw()? {
                     return Ok(());
                 }
             }
-            if Instant::now() > deadline {
+            if is_late {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the engine did not start the process in time"));
             }
         }
