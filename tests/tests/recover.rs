@@ -160,6 +160,8 @@ fn a_pool_in_a_place_of_its_own_is_taken_over() {
     node.init().unwrap();
     assert_eq!(found(node), json!([]), "nobody knows of the pool");
     let pool = format!("fast,driver=dir,source={}", place.display());
+    let refused = node.basalt(&["recover", "--yes", "--pool", &format!("{pool}-unmounted")]).unwrap_err();
+    assert!(refused.to_string().contains("not all pools could be searched: storage pool fast: "), "{refused}");
     node.basalt(&["recover", "--yes", "--pool", &pool]).unwrap();
     assert_eq!(api.get("/1.0/instances/mail").unwrap()["devices"]["root"]["pool"], "fast");
     assert_eq!(api.get("/1.0/storage-pools/fast").unwrap()["status"], "Created");

@@ -121,7 +121,7 @@ impl Recovery {
     /// Reports what can be recovered, and which prerequisites are missing. Proposes nothing.
     ///
     /// # Errors
-    /// The request is wrong, or there is no quorum.
+    /// The request is wrong, there is no quorum, or nothing was found while a named pool could not be searched.
     pub async fn look(&self, wanted: &Post) -> Result<Findings, Error> {
         Ok(findings(&self.plan(wanted).await?))
     }
@@ -148,7 +148,13 @@ impl Recovery {
             async move { (member.id, self.ask(state, member, named).await) }
         });
         let finds: BTreeMap<NodeId, Finds> = join_all(searches).await.into_iter().collect();
-        Ok(plan(&self.search.cluster.view(), &finds, wanted.start))
+        let plan = plan(&self.search.cluster.view(), &finds, wanted.start);
+        // An empty result would suggest that the named pools are empty, and can be formatted.
+        let is_unsearched = |node| finds.get(node).is_some_and(|finds: &Finds| !finds.refusals.is_empty());
+        if plan.volumes.is_empty() && named.keys().any(is_unsearched) {
+            return Err(Error::Invalid(format!("not all pools could be searched: {}", plan.notes.join("; "))));
+        }
+        Ok(plan)
     }
 
     fn named(&self, view: &StateView, pool: &Pool) -> Result<(NodeId, NewPool), Error> {
