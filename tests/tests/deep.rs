@@ -116,15 +116,25 @@ fn a_container_is_confined() {
     assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
 }
 
-/// The first-tier tests of the LXC driver there, except for the one that needs a compiler.
+/// The first-tier tests of the LXC driver, shared between two hosts, except for the one that needs a compiler.
 #[test]
 #[ignore = "make deep"]
 fn the_lxc_driver_works_under_apparmor_in_a_vm() {
     require!(facility::emulation());
     let files = &[test_program("lxc").unwrap(), host::which("ethtool").unwrap()];
-    let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start && cp /job/ethtool /sbin &&
-        /job/lxc-* --nocapture --color never --skip vsock";
-    vm::run(&Job { name: "lxc", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    let run = |name, filter: String| {
+        let command = &format!(
+            "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start && cp /job/ethtool /sbin &&
+            /job/lxc-* --nocapture --color never --skip vsock {filter}"
+        );
+        let output = vm::run(&Job { name, kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+        assert!(!output.contains(" 0 passed"), "{output}");
+    };
+    let half = ["conforms", "exec::", "device_files::", "hotplug::"];
+    std::thread::scope(|scope| {
+        scope.spawn(|| run("lxc-1", half.join(" ")));
+        run("lxc-2", format!("--skip {}", half.join(" --skip ")));
+    });
 }
 
 fn script(name: &str) -> PathBuf {
