@@ -99,9 +99,11 @@ impl LxcDriver {
         let mut settled = Run { last: run.last, starting: None };
         if let Some(monitor) = engine {
             let known = settled.last.as_ref().is_some_and(|last| last.monitor == Some(monitor));
-            // The monitor of a failed start, and even its init, outlive `lxc-start` for a moment.
+            // The init of a failed start outlives `lxc-start` for a moment. Its monitor then runs hooks, and unloads its
+            // AppArmor profile.
+            let ends = async |limit| monitor.ended_within(limit).await.map_err(step(id, "wait for the monitor"));
             let has_failed = self.logged_failure(id).is_some()
-                && monitor.ended_within(WITHOUT_INIT).await.map_err(step(id, "wait for the monitor"))?;
+                && (ends(WITHOUT_INIT).await? || init_of(monitor).is_none() && ends(START_TIMEOUT).await?);
             if !known && !has_failed {
                 let start = run.starting.map(|starting| starting.start);
                 let start = start.or(settled.last.as_ref().map(|last| last.start)).unwrap_or(0);

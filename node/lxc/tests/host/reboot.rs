@@ -101,8 +101,8 @@ async fn a_reboot_that_fails_says_why() {
     std::fs::create_dir(&data).unwrap();
     let path = Some("/data".into());
     guest.disks = vec![Disk { device: "data".into(), source: data.clone(), path, ..Disk::default() }];
-    // As on a busy host, the monitor of the failed start outlives `lxc-start`.
-    testing::container(&mut guest).raw = Some("lxc.hook.post-stop = /bin/sleep 1 #".into());
+    // As on a busy host, the monitor of the failed start outlives `lxc-start` by seconds.
+    testing::container(&mut guest).raw = Some("lxc.hook.post-stop = /bin/sleep 4 #".into());
     launch(&driver, &guest).await;
     std::fs::remove_dir(&data).unwrap();
     sh(&driver, guest.id, "reboot").await;
