@@ -231,6 +231,7 @@ impl LxcProcess {
     async fn wait_until_started(&mut self, inside: bool) -> io::Result<()> {
         let Some(child) = self.child else { return Ok(()) };
         let deadline = Instant::now() + ENTER_TIMEOUT;
+        let mut is_ready = false;
         loop {
             // LXC needs longer than this to start. Woken early by the exit code.
             let _ = tokio::time::timeout(POLL_INTERVAL, self.code.wait_for(Option::is_some)).await;
@@ -249,9 +250,11 @@ impl LxcProcess {
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
                 let started = !inside || self.inner.is_some() || self.terminal.is_some() && engine.has_zombie_inside();
+                // As early as possible, as output before this gets additional carriage returns.
+                is_ready = is_ready || started && self.make_raw()?;
                 // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
                 let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| is_before_exec(*inner));
-                if started && !is_early && self.make_raw()? {
+                if is_ready && !is_early {
                     return Ok(());
                 }
             }
