@@ -1,13 +1,14 @@
 //! Tests for `make deep`: they take long, or need another kernel than that of the host.
 
 mod monitor;
+mod stock_kernel;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use basalt_tests::testbed::{Options, Testbed, basalt, basaltd, programs};
+use basalt_tests::testbed::{basalt, basaltd, programs};
 use basalt_tests::vm::{self, Job, Kind};
 use basalt_tests::{facility, host, image, require};
 use serde_json::Value;
@@ -90,30 +91,17 @@ fn microvms_survive_their_agents_in_a_vm() {
     microvms("microvms-crashes", "cluster crashes join broken_moves").unwrap();
 }
 
-/// The testbed of `make demo` and `make test` on a stock Debian, which has AppArmor and cgroup v2.
+/// The testbed of `make demo` and `make test` on a stock Debian, which has AppArmor, cgroup v2 and VLANs.
 #[test]
 #[ignore = "make deep"]
 fn the_testbed_runs_containers_under_apparmor_in_a_vm() {
     require!(facility::emulation());
     let files = &[std::env::current_exe().unwrap(), basaltd().to_owned(), basalt().to_owned()];
     let command = "apparmor_parser /etc/apparmor.d/usr.bin.lxc-start &&
-        BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture --exact deep::a_container_is_confined";
+        BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture deep::stock_kernel::";
     let output =
         vm::run(&Job { name: "testbed", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
     assert!(output.contains("1 passed"), "{output}");
-}
-
-#[test]
-#[ignore = "needs AppArmor: the test above runs it"]
-fn a_container_is_confined() {
-    let bed = Testbed::cluster(&Options::real(1)).unwrap();
-    let (node, file) = (&bed.nodes[0], bed.dir().join("busybox.tar.gz"));
-    image::busybox(&file).unwrap();
-    node.basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
-    node.basalt(&["launch", "busybox", "c", "-c", "limits.memory=64MiB"]).unwrap();
-    let seen =
-        node.basalt(&["exec", "c", "--", "cat", "/proc/self/attr/current", "/sys/fs/cgroup/memory.max"]).unwrap();
-    assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
 }
 
 /// The first-tier tests of the LXC driver, shared between two hosts, except for the one that needs a compiler.

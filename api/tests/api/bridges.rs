@@ -214,7 +214,7 @@ async fn interfaces_have_what_bridges_can_do() {
         (json!({"security.port_isolation": "maybe"}), "devices.eth0.security.port_isolation"),
         (json!({"security.ipv4_filtering": "true"}), "devices.eth0.security.ipv4_filtering: needs ipv4.address"),
         (json!({"security.ipv6_filtering": "true"}), "devices.eth0.security.ipv6_filtering: needs ipv6.address"),
-        (json!({"ipv4.routes": "10.3.0.0/24"}), "devices.eth0.ipv4.routes: only works on networks of type ovn"),
+        (json!({"ipv4.routes.external": "10.3.0.0/24"}), "ipv4.routes.external: only works on networks of type ovn"),
         (json!({"limits.speed": "1Gbit"}), "devices.eth0.limits.speed"),
     ] {
         let refused = make("c0", more.clone()).await.error(400);

@@ -99,7 +99,7 @@ async fn interfaces_get_addresses_and_keep_them() {
         ("c0", json!({"ipv6.address": "fd42:4::2"}), "devices.eth0.ipv6.address"),
         ("c0", json!({"ipv4.routes": "10.3.0.0/24"}), "devices.eth0.ipv4.routes: 10.3.0.0/24 overlaps"),
         ("c0", json!({"network": "up0"}), "devices.eth0.network: up0 is an uplink"),
-        ("c0", json!({"network": "basaltbr0", "ipv4.routes": "10.9.0.0/24"}), "only works on networks of type ovn"),
+        ("c0", json!({"ipv4.address": "none"}), "none only works on bridges"),
     ] {
         let refused = make(name, more.clone()).await.error(400);
         assert!(refused.contains(part), "{more}: {refused}");

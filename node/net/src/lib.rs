@@ -38,6 +38,7 @@ mod netlink;
 mod netns;
 mod ports;
 mod proxy_nat;
+mod rates;
 mod spec;
 mod state;
 mod sysctl;

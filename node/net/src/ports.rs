@@ -1,8 +1,7 @@
 //! Rate limits, source address filters and isolation of guest interfaces on bridges.
 //!
 //! All interfaces share one table of the bridge family. Rules match the name of the interface on the host, so they hold
-//! from a guest's first packet on, even if it reboots while no agent runs. Traffic above a rate is dropped in both
-//! directions: queues would belong to the interface, and disappear with it.
+//! from a guest's first packet on, even if it reboots while no agent runs.
 //!
 //! ```text
 //! guest -> prerouting:  from_NAME: sources, priority, rate     to_NAME: rate  :postrouting -> guest
@@ -13,15 +12,13 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
+use ipnet::IpNet;
 
 use crate::state::State;
 use crate::table::{Table, chain, hooked};
-use crate::{Error, HwAddr, IfName, Unbridged, unbridged};
+use crate::{Error, HwAddr, IfName, Unbridged, rates, unbridged};
 
 const NAME: &str = "basalt_ports";
-/// Two of the largest packets that a guest hands over, in bytes. The kernel adds one second's worth: that much can pass
-/// at once after a pause.
-const BURST: u64 = 128 << 10;
 
 /// Rate limits and filters of one guest interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +44,18 @@ pub struct Source {
     pub ipv4: Option<Vec<Ipv4Addr>>,
     /// In addition to link-local ones; `None` for any.
     pub ipv6: Option<Vec<Ipv6Addr>>,
+    /// Subnets that are routed to the guest, which it may use too.
+    pub routes: Vec<IpNet>,
+}
+
+impl Source {
+    /// Returns the condition that `field` is in none of the routes of a family. They are not in the set of addresses, as
+    /// nft refuses a set whose elements overlap.
+    fn unrouted(&self, field: &str, v4: bool) -> String {
+        let routes = self.routes.iter().filter(|route| route.addr().is_ipv4() == v4);
+        let routes = IpNet::aggregate(&routes.copied().collect());
+        if routes.is_empty() { String::new() } else { format!("{field} != {{ {} }} ", joined(routes)) }
+    }
 }
 
 pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[PortRules]) -> Result<(), Error> {
@@ -54,7 +63,7 @@ pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[P
     state.create()?;
     let table = Table { family: "bridge", name: of.to_string(), state, of: &of };
     table.ensure(runner, &chains(ports)).await?;
-    let others: Vec<_> = ports.iter().filter_map(|port| Some((&port.name, port.unbridged?))).collect();
+    let others: Vec<_> = ports.iter().filter_map(|port| Some((&port.name, port.unbridged?, port.rates))).collect();
     unbridged::ensure(runner, &state.part("unbridged"), &others).await
 }
 
@@ -94,10 +103,7 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
 
 fn from(port: &PortRules) -> Vec<String> {
     let mut rules = port.source.as_ref().map(|source| sources(&port.name, source)).unwrap_or_default();
-    if let Some(priority) = port.rates.priority {
-        rules.push(format!("meta priority set {:04x}:{:04x}", priority >> 16, priority & 0xffff));
-    }
-    rules.extend(port.rates.egress.map(above));
+    rules.extend(rates::sent(port.rates));
     rules
 }
 
@@ -105,16 +111,10 @@ fn to(port: &PortRules) -> Vec<String> {
     // A VLAN tag would take a packet past the access lists, and guests accept the tag 0 without being set up for it.
     let is_filtered = port.source.as_ref().is_some_and(|source| source.mac.is_some() && source.ipv4.is_some());
     let tagged = is_filtered.then(|| "ether type { 8021q, 8021ad } drop".to_owned());
-    tagged.into_iter().chain(port.rates.ingress.map(above)).collect()
-}
-
-/// Drops traffic above `rate` bits per second.
-fn above(rate: u64) -> String {
-    if rate == 0 {
-        return "drop".to_owned();
-    }
-    let bytes = (rate / 8).max(1);
-    format!("limit rate over {bytes} bytes/second burst {BURST} bytes drop")
+    // The guest would configure an address that it may not use.
+    let lacks_ipv6 = port.source.as_ref().is_some_and(|source| source.ipv6.as_ref().is_some_and(Vec::is_empty));
+    let routers = lacks_ipv6.then(|| "icmpv6 type nd-router-advert drop".to_owned());
+    tagged.into_iter().chain(routers).chain(rates::received(port.rates)).collect()
 }
 
 fn sources(name: &IfName, source: &Source) -> Vec<String> {
@@ -132,17 +132,22 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
     }
     if let Some(own) = &source.ipv4 {
         let all = joined(own.iter().chain([&Ipv4Addr::UNSPECIFIED]));
-        rules.push(format!("arp saddr ip != {{ {all} }} drop"));
-        rules.push(format!("ip saddr != {{ {all} }} drop"));
-        // DHCP requests are allowed without an address.
-        rules.push("ip saddr 0.0.0.0 udp dport != 67 drop".to_owned());
-        rules.push("ip saddr 0.0.0.0 ip protocol != udp drop".to_owned());
+        for field in ["arp saddr ip", "ip saddr"] {
+            rules.push(format!("{field} != {{ {all} }} {}drop", source.unrouted(field, true)));
+        }
+        if own.is_empty() {
+            rules.push("ip saddr 0.0.0.0 drop".to_owned());
+        } else {
+            // DHCP requests are allowed without an address.
+            rules.push("ip saddr 0.0.0.0 udp dport != 67 drop".to_owned());
+            rules.push("ip saddr 0.0.0.0 ip protocol != udp drop".to_owned());
+        }
     }
     if let Some(own) = &source.ipv6 {
         rules.push("icmpv6 type nd-router-advert drop".to_owned());
         let all = joined(own);
         let comma = if own.is_empty() { "" } else { ", " };
-        rules.push(format!("ip6 saddr != {{ ::, fe80::/10{comma}{all} }} drop"));
+        rules.push(format!("ip6 saddr != {{ ::, fe80::/10{comma}{all} }} {}drop", source.unrouted("ip6 saddr", false)));
         rules.push(format!("icmpv6 type nd-neighbor-advert jump nd_{name}"));
     }
     rules
@@ -154,6 +159,11 @@ fn advertised(port: &PortRules) -> Option<Vec<String>> {
     let own = source.ipv6.as_ref()?;
     let mut rules = vec!["@nh,384,16 and 0xffc0 == 0xfe80 return".to_owned()];
     rules.extend(own.iter().map(|ip| format!("@nh,384,128 0x{:032x} return", u128::from(*ip))));
+    for route in &source.routes {
+        let IpNet::V6(route) = route else { continue };
+        let [mask, network] = [route.netmask(), route.network()].map(u128::from);
+        rules.push(format!("@nh,384,128 and 0x{mask:032x} == 0x{network:032x} return"));
+    }
     rules.push("drop".to_owned());
     Some(rules)
 }
@@ -219,6 +229,7 @@ mod tests {
             mac: Some(HwAddr([0, 0x16, 0x3e, 1, 2, 3])),
             ipv4: Some(vec!["10.0.0.9".parse().unwrap()]),
             ipv6: Some(vec!["fd42::9".parse().unwrap()]),
+            routes: Vec::new(),
         };
         let ports = [PortRules { source: Some(source), isolated: true, ..port("v0") }, port("v1")];
         let all = chains(&ports).join("");
@@ -237,7 +248,7 @@ mod tests {
 
     #[test]
     fn everything_is_dropped_without_a_hardware_address() {
-        let source = Source { mac: None, ipv4: None, ipv6: Some(Vec::new()) };
+        let source = Source { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new() };
         let all = chains(&[PortRules { source: Some(source), ..port("v0") }]).join("");
         assert!(all.contains("\tchain from_v0 {\n\t\tdrop\n\t}\n") && !all.contains("nd_v0"), "{all}");
     }

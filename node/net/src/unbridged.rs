@@ -1,12 +1,13 @@
-//! Filters for guest interfaces that end at the host itself, without a bridge.
+//! Filters and rate limits for guest interfaces that end at the host itself, without a bridge.
 //!
 //! They are rules and not sysctls, as a rule holds from the first packet on, and IPv6 has no `rp_filter`.
 
+use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
 
 use crate::state::State;
 use crate::table::{Table, hooked};
-use crate::{Error, IfName};
+use crate::{Error, IfName, rates};
 
 /// With two underscores, like the table of proxies.
 const NAME: &str = "basalt__direct";
@@ -22,17 +23,24 @@ pub enum Unbridged {
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
     state: &State,
-    all: &[(&IfName, Unbridged)],
+    all: &[(&IfName, Unbridged, Rates)],
 ) -> Result<(), Error> {
-    let dropping = |hook: &str, kinds: &[Unbridged], packets: &str| {
-        let chosen = all.iter().filter(|(_, kind)| kinds.contains(kind));
-        let names: Vec<String> = chosen.map(|(name, _)| format!("\"{name}\"")).collect();
-        let rule = (!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", ")));
-        hooked(hook, &format!("filter hook {hook} priority -300"), rule.as_slice())
+    let dropping = |kinds: &[Unbridged], packets: &str| {
+        let chosen = all.iter().filter(|(_, kind, _)| kinds.contains(kind));
+        let names: Vec<String> = chosen.map(|(name, ..)| format!("\"{name}\"")).collect();
+        Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", "))))
     };
-    let sources = dropping("prerouting", &[Unbridged::Routed], "fib saddr . iif oif missing");
-    let routers = dropping("input", &[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
-    let chains: Vec<String> = sources.into_iter().chain(routers).collect();
+    let routers = dropping(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
+    let (mut sent, mut received) = (dropping(&[Unbridged::Routed], "fib saddr . iif oif missing"), Vec::new());
+    for (name, _, limits) in all {
+        sent.extend(rates::sent(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
+        received.extend(rates::received(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));
+    }
+    let hooks = [("prerouting", sent), ("input", routers), ("postrouting", received)];
+    let chains: Vec<String> = hooks
+        .iter()
+        .filter_map(|(hook, rules)| hooked(hook, &format!("filter hook {hook} priority -300"), rules))
+        .collect();
     let of = IfName::new(NAME).expect("the table's name is a valid interface name");
     if !chains.is_empty() {
         state.create()?;

@@ -16,6 +16,7 @@ use basalt_schema::acl::{self, Defaults};
 use basalt_schema::id::{AclName, Mac, NetworkName};
 use basalt_schema::keys::parse::parse_networks;
 use basalt_schema::keys::{InvalidKey, OptionalKey, nic};
+use basalt_schema::level::{LEVEL_9, LEVEL_10};
 use ipnet::IpNet;
 
 use super::{Device, Need, Properties, Reference, bad, parsed};
@@ -56,6 +57,38 @@ impl Nic {
         self.ipv4.map(IpAddr::V4).into_iter().chain(self.ipv6.map(IpAddr::V6))
     }
 
+    /// Returns the VLAN interface of the member that it shares, which is created on demand: its name, its parent and
+    /// its VLAN.
+    pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
+        let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { link, .. })) = &self.parent else { return None };
+        Some((link, link.rsplit_once('.')?.0, self.vlans.untagged?))
+    }
+
+    /// Whether the configuration decides its IPv4 address: it has a fixed one, or none.
+    pub fn fixes_ipv4(&self) -> bool {
+        self.ipv4.is_some() || self.filter.no_ipv4
+    }
+
+    /// The same for IPv6.
+    pub fn fixes_ipv6(&self) -> bool {
+        self.ipv6.is_some() || self.filter.no_ipv6
+    }
+
+    /// Returns the lowest feature level at which all members know such interfaces.
+    pub(super) fn since(&self) -> u32 {
+        let is_new = match self.parent {
+            Parent::Network(_) | Parent::Bridge(_) => self.filter.omitted().is_some(),
+            Parent::PointToPoint | Parent::Routed(_) => self.rates != Rates::default(),
+            Parent::Macvlan(_) => !self.vlans.is_default(),
+            Parent::Ipvlan(_) | Parent::Physical(_) => false,
+        };
+        match () {
+            () if is_new => LEVEL_10,
+            () if self.filter.overrules_mac() => LEVEL_9,
+            () => self.parent.since(),
+        }
+    }
+
     /// Returns the engine ability that the interface requires, if not all engines have it.
     pub(super) fn need(&self) -> Option<&'static Need> {
         self.parent.need()
@@ -87,13 +120,22 @@ pub struct Filter {
     pub ipv4: bool,
     /// The same for IPv6.
     pub ipv6: bool,
+    /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `ipv4`.
+    pub no_ipv4: bool,
+    /// The same for IPv6.
+    pub no_ipv6: bool,
     /// Whether to drop packets to other isolated interfaces of the network.
     pub isolated: bool,
 }
 
 impl Filter {
+    /// Returns the key of an address that is set to `none`.
+    pub fn omitted(&self) -> Option<&'static str> {
+        self.no_ipv4.then_some(nic::IPV4_ADDRESS.name()).or(self.no_ipv6.then_some(nic::IPV6_ADDRESS.name()))
+    }
+
     /// Whether MAC addresses are filtered although `mac` says no. Members of earlier releases refuse that.
-    pub(super) fn overrules_mac(&self) -> bool {
+    fn overrules_mac(&self) -> bool {
         self.mac == Some(false) && (self.ipv4 || self.ipv6)
     }
 }
@@ -101,7 +143,7 @@ impl Filter {
 /// Settings that need a managed network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Logical {
-    /// Subnets behind the instance, routed to it inside the network. Networks of type ovn only.
+    /// Subnets behind the instance, routed to it inside a logical network, or by its member on a bridge.
     pub routes: Vec<IpNet>,
     /// Like `routes`, but also known to the uplink: taken from the uplink's routes.
     pub external_routes: Vec<IpNet>,
@@ -124,13 +166,16 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         NetworkName::new(name.clone()).map_err(|e| bad(nic::NAME.name(), e.why))?;
     }
     let filter = filter(properties)?;
+    if let Some(key) = filter.omitted().filter(|_| !matches!(parent, Parent::Network(_) | Parent::Bridge(_))) {
+        return Err(bad(key, "none only works on bridges: unset the key"));
+    }
     Ok(Device::Nic(Box::new(Nic {
         parent,
         name,
         mtu: nic::MTU.checked(properties)?,
         mac: parsed(properties, &nic::HWADDR)?,
-        ipv4: parsed(properties, &nic::IPV4_ADDRESS)?,
-        ipv6: parsed(properties, &nic::IPV6_ADDRESS)?,
+        ipv4: if filter.no_ipv4 { None } else { parsed(properties, &nic::IPV4_ADDRESS)? },
+        ipv6: if filter.no_ipv6 { None } else { parsed(properties, &nic::IPV6_ADDRESS)? },
         rates: rates(properties)?,
         filter,
         vlans: Vlans::parse(properties, filter)?,
@@ -154,10 +199,14 @@ fn rates(properties: &Properties) -> Result<Rates, InvalidKey> {
 }
 
 fn filter(properties: &Properties) -> Result<Filter, InvalidKey> {
+    let [no_ipv4, no_ipv6] =
+        [nic::IPV4_ADDRESS.text(properties), nic::IPV6_ADDRESS.text(properties)].map(|text| text == Some("none"));
     Ok(Filter {
         mac: nic::SECURITY_MAC_FILTERING.checked(properties)?,
-        ipv4: nic::SECURITY_IPV4_FILTERING.checked(properties)?,
-        ipv6: nic::SECURITY_IPV6_FILTERING.checked(properties)?,
+        ipv4: nic::SECURITY_IPV4_FILTERING.checked(properties)? || no_ipv4,
+        no_ipv4,
+        ipv6: nic::SECURITY_IPV6_FILTERING.checked(properties)? || no_ipv6,
+        no_ipv6,
         isolated: nic::SECURITY_PORT_ISOLATION.checked(properties)?,
     })
 }
@@ -182,8 +231,6 @@ fn logical(properties: &Properties) -> Result<Logical, InvalidKey> {
 
 #[cfg(test)]
 mod tests {
-    use basalt_schema::level::LEVEL_9;
-
     use super::*;
     use crate::tests::map;
 

@@ -348,7 +348,6 @@ fn interfaces_refuse_keys_that_do_nothing_for_them() {
     for pair in [
         ("parent", "eth0"),
         ("ipv4.address", "192.0.2.5"),
-        ("limits.max", "1Gbit"),
         ("security.mac_filtering", "true"),
         ("security.acls", "web"),
     ] {
@@ -395,6 +394,11 @@ fn new_kinds_of_interfaces_wait_until_all_members_know_them() {
         assert!(validate(&map(device), LEVEL_9).is_ok());
     }
     assert!(validate(&map(BRIDGED), 2).is_ok());
+    let limit = ("limits.max", "1Gbit");
+    for (base, more) in [(P2P, limit), (ROUTED, limit), (MACVLAN, ("vlan", "5")), (NIC, ("ipv6.address", "none"))] {
+        let device = map(&[base, &[more]].concat());
+        assert!(validate(&device, LEVEL_9).is_err() && validate(&device, LEVEL_10).is_ok(), "{device:?}");
+    }
 }
 
 #[test]
@@ -402,7 +406,8 @@ fn routed_interfaces_lead_out_unless_configured_otherwise() {
     let Device::Nic(nic) = parse(&map(ROUTED)).unwrap() else { panic!("it is an interface") };
     assert_eq!(nic.parent, Parent::Routed(Routed { parent: None, ipv4_gateway: true, ipv6_gateway: false }));
     let key = |base: &[(&str, &str)], more: (&str, &str)| parse(&map(&[base, &[more]].concat())).unwrap_err().key;
-    assert_eq!(key(ROUTED, ("limits.max", "1Gbit")), "limits.max");
+    assert_eq!(key(MACVLAN, ("limits.max", "1Gbit")), "limits.max");
+    assert_eq!(key(ROUTED, ("ipv4.address", "none")), "ipv4.address");
     assert_eq!(key(ROUTED, ("ipv4.gateway", "192.0.2.1")), "ipv4.gateway");
     assert_eq!(
         (key(NIC, ("ipv4.gateway", "none")), key(BRIDGED, ("ipv6.gateway", "none"))),
@@ -413,9 +418,12 @@ fn routed_interfaces_lead_out_unless_configured_otherwise() {
 #[test]
 fn ports_of_bridges_have_vlans() {
     let with = |base: &[(&str, &str)]| map(&[base, &[("vlan", "5")]].concat());
-    for other in [NIC, MACVLAN, PHYSICAL, ROUTED, P2P] {
+    for other in [NIC, PHYSICAL, ROUTED, P2P] {
         assert_eq!(parse(&with(other)).unwrap_err().key, "vlan");
     }
+    let shared = parse(&with(MACVLAN)).unwrap();
+    assert_eq!(shared.nic().unwrap().shared_vlan(), Some(("eth0.5", "eth0", 5)));
+    assert_eq!(shared.references(), [Reference::Interface("eth0.5")], "a restricted project needs that VLAN");
     let port = parse(&with(BRIDGED)).unwrap();
     assert_eq!(port.nic().unwrap().vlans.untagged, Some(5));
     assert!(port.check_engine(Engine::Lxc).is_ok());

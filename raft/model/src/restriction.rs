@@ -171,6 +171,7 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
         let what = format!("instance {:?}", instance.name.as_str());
         check_one(state, project, &what, (&instance.spec.config, &instance.spec.devices))?;
         imposed::check(state, project, instance)?;
+        networks::check_routes(state, project, instance)?;
     }
     for volume in state.volumes.values().filter(|v| v.project == project.name && v.holds_name()) {
         check_backup_target(project, &format!("storage volume {:?}", volume.name.as_str()), &volume.config)?;

@@ -140,7 +140,7 @@ fn interface_limits_are_enforced() {
         (json!({"limits.max": "0"}), "devices.eth0.limits.max"),
         (json!({"limits.priority": "high"}), "devices.eth0.limits.priority"),
         (json!({"security.ipv4_filtering": "true"}), "devices.eth0.security.ipv4_filtering"),
-        (json!({"ipv4.routes": "10.9.0.0/24"}), "devices.eth0.ipv4.routes"),
+        (json!({"ipv4.routes": "10.77.0.0/16"}), "devices.eth0.ipv4.routes"),
     ] {
         let (status, error) = lab.refused("PATCH", "/1.0/instances/a", &Lab::nic(&more));
         assert!(status == 400 && error.contains(key), "{more}: {status} {error}");

@@ -15,11 +15,12 @@ type Row = (&'static str, fn(&Testbed));
 fn the_default_network_spans_the_cluster() {
     require!(facility::containers());
     let bed = cluster(3, "dir");
-    let rows: [Row; 6] = [
+    let rows: [Row; 7] = [
         ("names, addresses, large packets and NAT", connects),
         ("only members reach the tunnel", only_members_reach_the_tunnel),
         ("ACLs and filters without fixed addresses", filters),
         ("moves", follows_moves),
+        ("routes, and an interface without addresses", routes),
         ("conversion", converts),
         ("loss of a member", survives_a_member),
     ];
@@ -156,6 +157,43 @@ fn follows_moves(bed: &Testbed) {
     reaches(bed, "c", "b");
     reaches(bed, "b", "a");
     assert_eq!(["a", "b"].map(|name| address(&api, name)), before);
+}
+
+/// A guest with public addresses only, as providers set one up.
+fn routes(bed: &Testbed) {
+    const PUBLIC: [&str; 2] = ["203.0.113.9", "2001:db8:9::9"];
+    let [first, second, _] = &bed.nodes[..] else { panic!("three nodes") };
+    let keys = "ipv4.address=none ipv6.address=none ipv4.routes=203.0.113.8/30 ipv6.routes=2001:db8:9::/64";
+    run(bed, &format!("create busybox e --target {}", first.name));
+    run(bed, &format!("config device override e eth0 {keys}"));
+    run(bed, "start e");
+    let answers = |node: &Node| {
+        PUBLIC.map(|ip| on(node, &format!("busybox ping -c 1 -W 1 {ip} 2>&1 || true")).contains("1 packets received"))
+    };
+    let is_routed = |node: &Node| on(node, "ip route").contains("203.0.113.8/30");
+    let serve = |node: &Node| {
+        soon("its member has the route", || is_routed(node));
+        let add = PUBLIC.map(|ip| format!("ip address add {ip} dev eth0 nodad")).join("; ");
+        let script = format!("{add}; ip route add default dev eth0; ip -6 route add default dev eth0");
+        within(&format!("/proc/{}/ns/net", pid(&first.api(), "e")), &script);
+        soon("its member reaches the guest", || answers(node) == [true; 2]);
+    };
+    serve(first);
+    assert_eq!(exec(first, "e", "ip address show eth0 | grep -c global"), "2");
+    assert!(leases(bed, "e").is_empty() && !is_routed(second));
+
+    run(bed, "copy e twin");
+    let copied = run(bed, "config device show twin");
+    assert!(copied.contains("none") && !copied.contains("routes"), "{copied}");
+    run(bed, "stop --force e");
+    run(bed, &format!("move e --target {}", second.name));
+    run(bed, "start e");
+    serve(second);
+    soon("the source drops the route", || !is_routed(first));
+    run(bed, "config device set e eth0 security.acls=from-a");
+    soon("its ACL covers the routes", || answers(second) == [false; 2]);
+    run(bed, "delete --force e twin");
+    soon("the route ends with the instance", || !is_routed(second));
 }
 
 fn converts(bed: &Testbed) {

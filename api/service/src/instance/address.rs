@@ -7,8 +7,16 @@ use basalt_model::keys::nic;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Map;
 
-/// Keys of fixed addresses.
-const FIXED: [&str; 3] = [nic::HWADDR.name(), nic::IPV4_ADDRESS.name(), nic::IPV6_ADDRESS.name()];
+/// Keys of fixed addresses and routes.
+const FIXED: [&str; 5] = [
+    nic::HWADDR.name(),
+    nic::IPV4_ADDRESS.name(),
+    nic::IPV6_ADDRESS.name(),
+    nic::IPV4_ROUTES.name(),
+    nic::IPV6_ROUTES.name(),
+];
+/// In place of an address. Any number of interfaces may have it.
+const NONE: &str = "none";
 
 /// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own in `present`
 /// keeps it, except for an IP address when it moves to another network. Returns a warning for each.
@@ -20,7 +28,7 @@ pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices
         let stays = own.is_some_and(|own| parent(own) == parent(properties));
         for key in FIXED {
             let own = own.and_then(|own| own.get(key)).filter(|_| stays || key == nic::HWADDR.name());
-            let is_theirs = |sent: &&String| theirs.get(key) == Some(*sent) && own != Some(*sent);
+            let is_theirs = |sent: &&String| *sent != NONE && theirs.get(key) == Some(*sent) && own != Some(*sent);
             let Some(sent) = properties.get(key).filter(is_theirs) else { continue };
             let what = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
             warnings.push(format!("devices.{name}.{key} {what}: {sent} belongs to the instance that was copied"));
@@ -41,7 +49,7 @@ pub(crate) fn keep_own(given: &mut Devices, source: &Devices, present: &Devices)
         else {
             continue;
         };
-        for (key, value) in own.iter().filter(|(key, _)| FIXED.contains(&key.as_str())) {
+        for (key, value) in own.iter().filter(|(key, value)| FIXED.contains(&key.as_str()) && *value != NONE) {
             properties.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
@@ -50,7 +58,9 @@ pub(crate) fn keep_own(given: &mut Devices, source: &Devices, present: &Devices)
 /// Returns the fixed addresses of `devices` that a new instance of `project` cannot have, by device.
 pub(crate) fn taken(state: &ClusterState, project: &ProjectName, devices: &Devices) -> Devices {
     let of = |properties: &Map| -> Map {
-        let is_taken = |key: &str| FIXED.contains(&key) && !state.can_fix_address(project, properties, key);
+        let is_free =
+            |key: &str| state.can_fix_address(project, properties, key) && state.can_route(project, properties, key);
+        let is_taken = |key: &str| FIXED.contains(&key) && !is_free(key);
         properties.iter().filter(|(key, _)| is_taken(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
     };
     devices.iter().map(|(name, properties)| (name.clone(), of(properties))).collect()

@@ -102,7 +102,7 @@ fn known(call: &Call, network: &Network) -> Vec<Lease> {
             let is_on = |nic: &&Nic| call.view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
             let Some(nic) = device.nic().filter(is_on) else { continue };
             let mac = instance.spec.mac(&name, nic.mac);
-            let prefix = network.subnet6().filter(|_| is_derived && instance.runs());
+            let prefix = network.subnet6().filter(|_| is_derived && instance.runs() && !nic.filter.no_ipv6);
             let derived = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
             let all = nic.addresses().map(|ip| (ip, "static")).chain(derived.map(|ip| (IpAddr::V6(ip), "dynamic")));
             leases.extend(all.map(|(address, kind)| Lease {

@@ -1,8 +1,8 @@
 //! Features of LXD and Incus that Basalt does not support. A request for one is not a typo, so the error names the
 //! alternative. No release has accepted any of them.
 
+use basalt_model::keys::InvalidKey;
 use basalt_model::keys::disk::IO_BUS;
-use basalt_model::keys::{InvalidKey, nic};
 use basalt_types::Map;
 
 use crate::error::Error;
@@ -19,8 +19,6 @@ const RAW: &str = "is not supported: give QEMU arguments with raw.qemu";
 const PART_OF_CARD: &str = "GPU partitions are not supported: pass through a whole card, or create a virtual function and add it as a \
      device of type pci";
 
-const NO_ADDRESS: &str = "none is not supported: use a network without such addresses";
-
 /// Type of the device, and key.
 const DEVICE_KEYS: [(&str, &str, &str); 2] = [
     ("nic", "host_name", "is not supported: Basalt chooses the name, and shows it in the state of the instance"),
@@ -28,9 +26,7 @@ const DEVICE_KEYS: [(&str, &str, &str); 2] = [
 ];
 
 /// Type of the device, key, and value.
-const VALUES: [(&str, &str, &str, &str); 7] = [
-    ("nic", nic::IPV4_ADDRESS.name(), "none", NO_ADDRESS),
-    ("nic", nic::IPV6_ADDRESS.name(), "none", NO_ADDRESS),
+const VALUES: [(&str, &str, &str, &str); 5] = [
     (
         "disk",
         IO_BUS.name(),
@@ -120,7 +116,6 @@ mod tests {
         assert!(super::server(&map(&[("storage.images_volume", "p/v")])).is_err());
         for (device, key) in [
             (map(&[("type", "nic"), ("network", "lan"), ("host_name", "web0")]), "host_name"),
-            (map(&[("type", "nic"), ("network", "lan"), ("ipv4.address", "none")]), "ipv4.address"),
             (map(&[("type", "gpu"), ("gputype", "mdev"), ("mdev", "i915-GVTg_V5_4")]), "gputype"),
             (map(&[("type", "nic"), ("nictype", "sriov"), ("parent", "eno1")]), "nictype"),
             (map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv"), ("io.bus", "9p")]), "io.bus"),

@@ -3,7 +3,7 @@
 use basalt_driver::GuestSpec;
 use basalt_driver::host::interface_exists;
 use basalt_model::StateView;
-use basalt_model::device::{Nic, Parent};
+use basalt_model::device::{Ipvlan, Nic, Parent};
 use basalt_model::instance::Instance;
 use basalt_step::StepError;
 
@@ -37,7 +37,7 @@ fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: b
         // The agent makes the bridges of networks, however an interface names them.
         let is_made = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
         let nic = device.nic().filter(|nic| is_used && !is_made(nic));
-        let link = nic.and_then(|nic| needed(&nic.parent, runs));
+        let link = nic.and_then(|nic| needed(nic, runs));
         if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
             let owner = instance.placement.owner().and_then(|(owner, _)| view.members.get(&owner));
             let member = owner.map_or_else(|| "this member".to_owned(), |owner| format!("member {}", owner.name));
@@ -48,12 +48,13 @@ fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: b
 }
 
 /// Returns the interface that must be there before the instance starts, and what it is.
-fn needed(parent: &Parent, runs: bool) -> Option<(&'static str, &str)> {
-    match parent {
+fn needed(nic: &Nic, runs: bool) -> Option<(&'static str, &str)> {
+    match &nic.parent {
         Parent::Bridge(bridge) => runs.then_some(("bridge", bridge.as_str())),
         // That of a VLAN is made if it is missing.
-        Parent::Ipvlan(ipvlan) => Some(("interface", ipvlan.vlan.as_ref().map_or(&ipvlan.link, |(parent, _)| parent))),
-        Parent::Macvlan(interface) => Some(("interface", interface)),
+        Parent::Ipvlan(Ipvlan { link, .. }) | Parent::Macvlan(link) => {
+            Some(("interface", nic.shared_vlan().map_or(link.as_str(), |(_, parent, _)| parent)))
+        }
         // One that is in a running instance comes back when that stops.
         Parent::Physical(interface) => (!runs).then_some(("interface", interface.as_str())),
         Parent::Routed(routed) => Some(("interface", routed.parent.as_ref()?)),

@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use basalt_driver::{GuestStatus, State};
-use basalt_model::device::{Ipvlan, Parent};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{ClusterState, InstanceId, Mac, NetworkName, StateView};
@@ -101,8 +100,8 @@ impl Networks {
     pub(crate) async fn ready_for(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
         for (_, device) in view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = device.nic() else { continue };
-            if let Parent::Ipvlan(Ipvlan { link, vlan: Some((parent, vlan)), .. }) = &nic.parent {
-                self.vlan(link, parent, *vlan).await?;
+            if let Some((link, parent, vlan)) = nic.shared_vlan() {
+                self.vlan(link, parent, vlan).await?;
             }
             let Some(network) = view.network_on(&instance.project, nic) else {
                 match nic.network() {

@@ -32,7 +32,7 @@ fn place<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic
         return None;
     }
     let mac = instance.spec.mac(name, nic.mac);
-    let derived = || eui64(network.and_then(Network::subnet6)?, mac?);
+    let derived = || eui64(network.and_then(Network::subnet6).filter(|_| !nic.filter.no_ipv6)?, mac?);
     let assigned = state.addresses.get(&(instance.id, name.to_owned())).and_then(|held| held.ipv4);
     let own = (assigned.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derived()).collect());
     Some(Place { network, mac, own })
@@ -48,6 +48,7 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
         mac: mac.map(|mac| HwAddr(mac.0)),
         ipv4: (filter.ipv4 || guarded).then_some(ipv4),
         ipv6: (filter.ipv6 || guarded).then_some(ipv6),
+        routes: logical.routes.clone(),
     });
     let unbridged = match device.parent {
         Parent::PointToPoint => Some(Unbridged::PointToPoint),
@@ -73,6 +74,7 @@ pub(super) fn guards(state: &ClusterState, instance: &Instance) -> Vec<(NetworkN
             // Without a MAC address, the interface can neither send nor receive.
             mac: HwAddr(mac?.0),
             addresses: ipv4.into_iter().map(IpAddr::V4).chain(ipv6.into_iter().map(IpAddr::V6)).collect(),
+            routes: logical.routes.clone(),
             policy: acl::of_nic(state, network, logical)?,
         };
         Some((network.name.clone(), guard))

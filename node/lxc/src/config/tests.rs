@@ -228,7 +228,7 @@ fn interfaces_without_an_end_on_the_host() {
     let moved = ["type = phys", "flags = up", "link = up0", "name = eth1", "mtu = 1400"];
     assert_eq!(lines(Attachment::Physical("up0".into())), moved);
     let (link, none) = ("up0".to_owned(), Gateway::None);
-    let ipvlan = Ipvlan { link, vlan: None, is_routed: false, ipv4_gateway: none, ipv6_gateway: none };
+    let ipvlan = Ipvlan { link, is_routed: false, ipv4_gateway: none, ipv6_gateway: none };
     let same_address = ["type = ipvlan", "flags = up", "ipvlan.mode = l2", "link = up0", "name = eth1", "mtu = 1400"];
     assert_eq!(lines(Attachment::Ipvlan(ipvlan, Vec::new())), same_address);
 }

@@ -152,7 +152,7 @@ async fn with_a_shared_hardware_address() {
     launch(&driver, &neighbour).await;
     sh(&driver, neighbour.id, "busybox ip address add 192.0.2.2/24 dev eth5").await;
     let (link, gateway) = ("up0".to_owned(), Gateway::Member);
-    let shared = Ipvlan { link, vlan: None, is_routed: true, ipv4_gateway: gateway, ipv6_gateway: gateway };
+    let shared = Ipvlan { link, is_routed: true, ipv4_gateway: gateway, ipv6_gateway: gateway };
     let mut rival = bed.guest(RootKind::Mapped);
     let own = Ipvlan { is_routed: false, ..shared.clone() };
     rival.nics.push(nic(Attachment::Ipvlan(own, Vec::new())));

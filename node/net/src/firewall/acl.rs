@@ -101,7 +101,11 @@ fn ingress_jumps(nic: &NicAcl) -> Vec<String> {
         let all: Vec<String> = nic.addresses.iter().filter(|ip| ip.is_ipv4() == v4).map(ToString::to_string).collect();
         (!all.is_empty()).then(|| format!("{family} daddr {{ {} }} goto acl_ingress_{}", all.join(", "), nic.port))
     };
-    of("ip", true).into_iter().chain(of("ip6", false)).collect()
+    let routes = nic.routes.iter().map(|route| {
+        let family = if route.addr().is_ipv4() { "ip" } else { "ip6" };
+        format!("{family} daddr {route} goto acl_ingress_{}", nic.port)
+    });
+    of("ip", true).into_iter().chain(of("ip6", false)).chain(routes).collect()
 }
 
 fn egress_jump(nic: &NicAcl) -> String {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use basalt_model::acl::{Action, Direction, Terms};
+use ipnet::IpNet;
 
 use crate::{HwAddr, IfName};
 
@@ -23,6 +24,8 @@ pub struct NicAcl {
     pub port: IfName,
     pub mac: HwAddr,
     pub addresses: Vec<IpAddr>,
+    /// Subnets that are routed to it.
+    pub routes: Vec<IpNet>,
     pub policy: AclPolicy,
 }
 

@@ -287,6 +287,7 @@ fn interfaces_can_have_their_own_lists() {
             port: name("v1"),
             mac: MAC,
             addresses: vec![GUEST.parse().unwrap(), "fd83:7::11".parse().unwrap()],
+            routes: Vec::new(),
             policy: acl(rules, Action::Reject, Action::Drop).unwrap(),
         };
         network.spec.nic_acls = vec![nic];

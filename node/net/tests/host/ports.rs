@@ -137,6 +137,7 @@ fn guests_cannot_spoof_addresses() {
             mac,
             ipv4: v4.then(|| vec!["10.83.7.11".parse().unwrap()]),
             ipv6: v6.then(|| vec!["fd83:7::11".parse().unwrap()]),
+            routes: Vec::new(),
         };
         let filter = async |source| {
             host.ensure_ports(&[PortRules { source: Some(source), ..port("v1") }]).await.unwrap();
@@ -157,6 +158,12 @@ fn guests_cannot_spoof_addresses() {
         out("ip -6 neigh flush dev bas0");
         assert!(try_out("busybox ping -6 -c 1 -W 1 fd83:7::99").is_err());
         assert!(try_out("busybox ping -6 -c 1 -W 5 fd83:7::11").is_ok());
+
+        for (routes, passes) in [(["10.83.7.0/26", "fd83:7::/121"], false), (["10.83.7.0/25", "fd83:7::/120"], true)] {
+            let routes = routes.map(|route| route.parse().unwrap()).to_vec();
+            filter(Source { routes, ..source(Some(ONE), true, true) }).await;
+            assert_eq!([pings("10.83.7.99", two4), pings("fd83:7::99", two6)], [passes; 2], "routed addresses");
+        }
 
         filter(source(None, false, false)).await;
         assert!(!pings("10.83.7.11", two4), "a guest without a known hardware address cannot send");
@@ -213,6 +220,14 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
             assert_eq!(std::iter::repeat_with(receive).take_while(|bytes| *bytes != 1).count(), usize::from(forges));
             assert_eq!(out("ip -6 route show default").contains("v1"), routes, "{unbridged:?}");
         }
+
+        let closed = [Rates { egress: Some(0), ..Rates::default() }, Rates { ingress: Some(0), ..Rates::default() }];
+        for rates in closed {
+            host.ensure_ports(&[PortRules { unbridged: Some(Unbridged::Routed), rates, ..port("v1") }]).await.unwrap();
+            assert_eq!(receiver.send_to(&[0], own.local_addr().unwrap()).is_ok(), rates.ingress.is_none());
+            send(&own, if rates.egress.is_some() { 2 } else { 1 });
+        }
+        assert_eq!(receive(), 1, "each limit applies to its own direction");
     });
 }
 

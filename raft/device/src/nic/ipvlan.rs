@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use basalt_schema::id::NetworkName;
 use basalt_schema::keys::{InvalidKey, Key, nic};
 
 use crate::{Properties, bad};
@@ -13,8 +12,6 @@ use crate::{Properties, bad};
 pub struct Ipvlan {
     /// The interface of the member.
     pub link: String,
-    /// The interface and the number of the VLAN that `link` is made for; `None` if it must exist.
-    pub vlan: Option<(String, u16)>,
     /// Whether the member routes its packets and answers for its addresses (`l3s`). If not, the instance is in the
     /// network of `link` like a host of its own (`l2`).
     pub is_routed: bool,
@@ -35,14 +32,7 @@ impl Ipvlan {
     /// Reads an interface on `parent`, which is one of the member.
     pub(super) fn parse(parent: String, properties: &Properties) -> Result<Self, InvalidKey> {
         let is_routed = nic::MODE.checked(properties)? == "l3s";
-        let (link, vlan) = match nic::VLAN.checked(properties)? {
-            None => (parent, None),
-            Some(number) => {
-                let link = NetworkName::new(format!("{parent}.{number}"));
-                let link = link.map_err(|e| bad(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))?;
-                (link.into(), Some((parent, number)))
-            }
-        };
+        let link = super::vlans::link(parent, properties)?;
         let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, properties, is_routed)?;
         let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, properties, is_routed)?;
         for (gateway, key, address) in [
@@ -53,7 +43,7 @@ impl Ipvlan {
                 return Err(bad(key.name(), "needs an address of the instance, too"));
             }
         }
-        Ok(Ipvlan { link, vlan, is_routed, ipv4_gateway, ipv6_gateway })
+        Ok(Ipvlan { link, is_routed, ipv4_gateway, ipv6_gateway })
     }
 }
 
@@ -100,7 +90,6 @@ mod tests {
     fn the_member_routes_unless_configured_otherwise() {
         let routed = Ipvlan {
             link: "eth0".into(),
-            vlan: None,
             is_routed: true,
             ipv4_gateway: Gateway::Member,
             ipv6_gateway: Gateway::Member,
@@ -108,7 +97,7 @@ mod tests {
         assert_eq!(read(&[]), Ok(routed.clone()));
         let second = Ipvlan { ipv4_gateway: Gateway::None, ..routed.clone() };
         assert_eq!(read(&[("ipv4.gateway", "none"), ("ipv4.address", "192.0.2.5")]), Ok(second));
-        let tagged = Ipvlan { link: "eth0.5".into(), vlan: Some(("eth0".into(), 5)), ..routed.clone() };
+        let tagged = Ipvlan { link: "eth0.5".into(), ..routed.clone() };
         assert_eq!(read(&[("vlan", "5")]), Ok(tagged));
         let none = Gateway::None;
         let own = Ipvlan { is_routed: false, ipv4_gateway: none, ipv6_gateway: none, ..routed };

@@ -5,7 +5,7 @@ use basalt_schema::id::NetworkName;
 use basalt_schema::keys::{InvalidKey, nic};
 use basalt_schema::level::LEVEL_9;
 
-use super::{Gateway, Ipvlan};
+use super::{Gateway, Ipvlan, vlans};
 use crate::{Need, Properties, Reference, bad, parsed};
 
 /// What an interface is attached to.
@@ -50,7 +50,7 @@ const IPVLAN: &[&str] = &[
     nic::IPV6_ADDRESS.name(),
     nic::IPV6_GATEWAY.name(),
 ];
-const MACVLAN: &[&str] = &[nic::HWADDR.name(), nic::PARENT.name()];
+const MACVLAN: &[&str] = &[nic::HWADDR.name(), nic::PARENT.name(), nic::VLAN.name()];
 const PHYSICAL: &[&str] = &[nic::PARENT.name()];
 const ROUTED: &[&str] = &[
     nic::HWADDR.name(),
@@ -60,6 +60,8 @@ const ROUTED: &[&str] = &[
     nic::IPV6_ADDRESS.name(),
     nic::IPV6_GATEWAY.name(),
 ];
+/// Keys of all interfaces that have another end on the member.
+const RATES: &[&str] = &[nic::LIMITS_EGRESS.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_MAX.name()];
 /// Keys that neither networks nor bridges have.
 const UNSWITCHED: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GATEWAY.name(), nic::MODE.name()];
 /// Keys that networks do not have.
@@ -108,7 +110,8 @@ impl Parent {
                 Ok(Parent::Ipvlan(Ipvlan::parse(parent, properties)?))
             }
             "macvlan" => {
-                Ok(Parent::Macvlan(interface(properties, "nictype=macvlan needs an interface of the member")?))
+                let parent = interface(properties, "nictype=macvlan needs an interface of the member")?;
+                Ok(Parent::Macvlan(vlans::link(parent, properties)?))
             }
             "physical" => {
                 Ok(Parent::Physical(interface(properties, "nictype=physical needs an interface of the member")?))
@@ -137,7 +140,8 @@ impl Parent {
             Parent::Physical(_) => PHYSICAL,
             Parent::Routed(_) => ROUTED,
         };
-        COMMON.contains(&key) || more.contains(&key) || nic::USER.rest(key).is_some()
+        let is_rate = self.has_other_end() && RATES.contains(&key);
+        COMMON.contains(&key) || more.contains(&key) || is_rate || nic::USER.rest(key).is_some()
     }
 
     pub(super) fn reference(&self) -> Reference<'_> {

@@ -1,7 +1,8 @@
-//! VLANs of an interface on a bridge: `vlan` and `vlan.tagged`.
+//! VLANs of an interface: `vlan` and `vlan.tagged`.
 
 use std::collections::BTreeSet;
 
+use basalt_schema::id::NetworkName;
 use basalt_schema::keys::{InvalidKey, nic};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,13 @@ impl Vlans {
     pub fn is_default(&self) -> bool {
         *self == Vlans::default()
     }
+}
+
+/// Returns the interface of the member that is shared: `parent`, or the one for its VLAN.
+pub(super) fn link(parent: String, properties: &Properties) -> Result<String, InvalidKey> {
+    let Some(number) = nic::VLAN.checked(properties)? else { return Ok(parent) };
+    let link = NetworkName::new(format!("{parent}.{number}"));
+    link.map(String::from).map_err(|e| bad(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))
 }
 
 /// Parses VLANs such as `10,20-29`.

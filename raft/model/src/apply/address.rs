@@ -46,7 +46,7 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
         kept.push((own, address));
     }
     span::check_count(&ports)?;
-    let given = span::complete(state, &mut kept)?;
+    let given = span::complete(state, &ports, &mut kept)?;
     release(state, instance.id);
     store(state, kept, given);
     Ok(())
@@ -78,6 +78,7 @@ fn settled(port: &Port<'_>) -> NicAddress {
     let held = port.address.filter(|a| network.goes_by(&a.network));
     let ipv4 = network
         .subnet4()
+        .filter(|_| !port.filter.no_ipv4)
         .and_then(|subnet| port.fixed.0.or_else(|| held?.ipv4.filter(|ip| subnet::usable4(network, subnet, *ip))));
     let ipv6 = network.subnet6().and_then(|subnet| {
         port.fixed.1.or_else(|| held?.ipv6.filter(|ip| !network.spans() && subnet::usable6(subnet, *ip)))

@@ -2,6 +2,7 @@
 
 pub(crate) mod fixed;
 mod routed;
+mod routes;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -14,10 +15,14 @@ use super::{Network, NetworkKind, listen};
 use crate::acl::KEYS;
 use crate::device::{Logical, Nic, Parent};
 use crate::keys::{InvalidKey, nic};
+use crate::level::LEVEL_10;
 use crate::{ClusterState, NetworkName, ProjectName};
 
 /// Keys that only interfaces on logical networks accept.
-const LOGICAL_KEYS: &[&str] = &[
+const EXTERNAL_KEYS: &[&str] = &[nic::IPV4_ROUTES_EXTERNAL.name(), nic::IPV6_ROUTES_EXTERNAL.name()];
+
+/// All keys with routes. Below [`LEVEL_10`], interfaces on bridges accept none.
+const ROUTE_KEYS: &[&str] = &[
     nic::IPV4_ROUTES.name(),
     nic::IPV4_ROUTES_EXTERNAL.name(),
     nic::IPV6_ROUTES.name(),
@@ -41,13 +46,16 @@ pub(crate) fn on(
     let name = &network.name;
     match network.kind {
         NetworkKind::Bridge => {
-            bridged(Some(network), properties, device)?;
+            bridged(state, Some(network), properties, device)?;
             return guarded(state, network, device);
         }
         NetworkKind::Physical => {
             return bad("network", format!("{name} is an uplink: use a network of type ovn on it, or a bridge"));
         }
         NetworkKind::Ovn => without(BRIDGED_KEYS, properties, "only works on bridges")?,
+    }
+    if let Some(key) = device.filter.omitted() {
+        return bad(key, "none only works on bridges: use a network without such addresses".into());
     }
     fits(network, (device.ipv4, device.ipv6))?;
     let logical = &device.logical;
@@ -113,24 +121,34 @@ pub(crate) fn unmanaged(
         let why = format!("{name} is a network of type ovn: use network={name}, without nictype and parent");
         return Err(InvalidKey { key: nic::PARENT.name().into(), why });
     }
-    bridged(None, properties, device)
+    bridged(state, None, properties, device)?;
+    match state.network_on(project, device) {
+        Some(_) => Ok(()),
+        None => without(ROUTE_KEYS, properties, "only works on managed networks: add the route on the host"),
+    }
 }
 
 /// Checks an interface on a bridge. Keys of logical networks are refused, and IP filtering needs addresses that are
 /// known in advance. Without a network, the interface is on an unmanaged bridge of the host.
-fn bridged(network: Option<&Network>, properties: &Properties, device: &Nic) -> Result<(), InvalidKey> {
-    let Nic { ipv4, ipv6, filter, .. } = device;
-    without(LOGICAL_KEYS, properties, "only works on networks of type ovn")?;
+fn bridged(
+    state: &ClusterState,
+    network: Option<&Network>,
+    properties: &Properties,
+    device: &Nic,
+) -> Result<(), InvalidKey> {
+    let filter = device.filter;
+    let logical = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
+    without(logical, properties, "only works on networks of type ovn")?;
     if network.is_none() {
         without(&KEYS, properties, "only works on managed networks")?;
     }
     let bad = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
     let derived = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
     match () {
-        () if filter.ipv4 && ipv4.is_none() && !network.is_some_and(Network::assigns_ipv4) => {
+        () if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) => {
             bad(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address")
         }
-        () if filter.ipv6 && ipv6.is_none() && !derived => bad(
+        () if filter.ipv6 && !device.fixes_ipv6() && !derived => bad(
             nic::SECURITY_IPV6_FILTERING.name(),
             "needs ipv6.address, or a network with an IPv6 subnet of up to /64",
         ),
@@ -141,7 +159,7 @@ fn bridged(network: Option<&Network>, properties: &Properties, device: &Nic) -> 
 /// Checks the ACLs of an interface on a bridge. Rules identify the interface by its addresses, so these must not
 /// change.
 fn guarded(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
-    let Nic { ipv4, ipv6, filter, logical, .. } = device;
+    let Nic { filter, logical, .. } = device;
     let bad = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
     if !logical.is_guarded() {
         return Ok(());
@@ -157,10 +175,10 @@ fn guarded(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), 
     let derived = network.subnet6().is_none_or(|net| net.prefix_len() <= 64);
     match () {
         () if filter.mac == Some(false) => bad("needs security.mac_filtering".into()),
-        () if network.subnet4().is_some() && ipv4.is_none() && !network.assigns_ipv4() => {
+        () if network.subnet4().is_some() && !device.fixes_ipv4() && !network.assigns_ipv4() => {
             bad("needs ipv4.address, on a bridge".into())
         }
-        () if ipv6.is_none() && !derived => bad("needs ipv6.address, on a bridge with this subnet".into()),
+        () if !device.fixes_ipv6() && !derived => bad("needs ipv6.address, on a bridge with this subnet".into()),
         () => Ok(()),
     }
 }

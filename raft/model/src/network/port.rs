@@ -37,7 +37,7 @@ impl Port<'_> {
     /// and is not stored.
     pub fn addresses(&self) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
         let (ipv4, ipv6) = self.address.map_or((None, None), |held| (held.ipv4, held.ipv6));
-        let is_derived = self.network.spans() && bridge::IPV6_DHCP.of(&self.network.config);
+        let is_derived = self.network.spans() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
         (ipv4, ipv6.or_else(|| eui64(self.network.subnet6().filter(|_| is_derived)?, self.mac?)))
     }
 }

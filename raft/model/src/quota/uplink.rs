@@ -22,11 +22,11 @@ pub(super) fn addresses(state: &ClusterState, project: &ProjectName, name: &Netw
     let devices = instances(state, project).flat_map(|instance| state.parsed_devices(project, &instance.spec));
     for (_, device) in devices {
         let Some(nic) = device.nic() else { continue };
+        let sum = |routes: &[IpNet]| routes.iter().filter(|route| route.addr().is_ipv4() == v4).map(size).sum::<u64>();
         if is_on(state, project, nic, uplink) {
-            used += own;
+            used += own + sum(&nic.logical.routes);
         } else if state.network_on(project, nic).filter(is_behind).is_some() {
-            let routes = nic.logical.external_routes.iter().filter(|route| route.addr().is_ipv4() == v4);
-            used += routes.map(size).sum::<u64>();
+            used += sum(&nic.logical.external_routes);
         }
     }
     used

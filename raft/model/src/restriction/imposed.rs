@@ -102,7 +102,7 @@ fn is_container_on_zfs(state: &ClusterState, instance: &Instance, device: &devic
 fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
     let is_unknown = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
     let has_ipv4 = || state.network_on(&project.name, nic).is_none_or(is_unknown);
-    nic.filter.ipv4 && nic.ipv4.is_none() && has_ipv4()
+    nic.filter.ipv4 && !nic.fixes_ipv4() && has_ipv4()
 }
 
 fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {

@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 
 use super::list;
+use crate::instance::Instance;
 use crate::keys::project;
 use crate::network::{Network, port};
 use crate::project::Project;
@@ -40,6 +41,20 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
         }
         None => Ok(()),
     }
+}
+
+/// Checks the routes of an instance on bridges. They change the routing table of a member, so each must be listed.
+pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
+    for route in state.bridge_routes(instance) {
+        let (bridge, subnet) = (route.bridge.name.as_str(), route.subnet);
+        let mut open = list(project, SUBNETS).into_iter().flatten().filter_map(uplink_subnet);
+        if !open.any(|(name, all)| name == bridge && all.contains(&subnet)) {
+            let (project, instance) = (project.name.as_str(), instance.name.as_str());
+            let why = format!("project {project:?} needs {bridge}:{subnet} for the route of instance {instance:?}");
+            return Err(invalid(SUBNETS, why));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the zones that contain a network's records.

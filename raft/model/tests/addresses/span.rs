@@ -23,7 +23,7 @@ fn span(keys: &[(&str, &str)], leased: &[(&str, &str)]) -> Command {
     Command::Network(NetworkCommand::Span { name, expect: None, description: String::new(), config, leased })
 }
 
-fn world() -> World {
+pub(super) fn world() -> World {
     let mut world = World::new();
     world.0.feature_level = LEVEL_10;
     world.0.members.get_mut(&super::OWNER).unwrap().announced.feature_level = LEVEL_10;
@@ -94,4 +94,18 @@ fn the_usual_filter_of_restricted_projects_covers_assigned_addresses() {
     assert_eq!(filters(&world), Some((false, false)));
     world.ok(span(&[], &[]));
     assert_eq!(filters(&world), Some((true, true)));
+}
+
+#[test]
+fn an_interface_can_go_without_an_address() {
+    let mut world = world();
+    let none = || nic(&[("ipv4.address", "none")]);
+    world.ok(create(instance("a", none())));
+    world.ok(span(&[], &[("a", "10.9.0.7")]));
+    assert_eq!(address(&world, "a"), "");
+    world.ok(world.update("a", nic(&[])));
+    assert_eq!(address(&world, "a"), "10.9.0.2");
+    world.ok(world.update("a", none()));
+    assert_eq!(address(&world, "a"), "");
+    world.ok(span(&[("bridge.scope", "member")], &[]));
 }

@@ -74,6 +74,8 @@ pub enum Check {
     Gateway6,
     /// An IP address.
     Address,
+    /// The same, or `none`.
+    AddressOrNone,
     /// The address of a gateway, `auto` or `none`.
     NextHop,
     /// Comma-separated IP addresses.
@@ -241,6 +243,11 @@ pub(super) const fn address<T: FromStr>() -> Takes<T> {
     takes(Check::Address, whole)
 }
 
+/// The same, or `none`, which reads as no value.
+pub(super) const fn address_or_none<T: FromStr>() -> Takes<T> {
+    takes(Check::AddressOrNone, whole)
+}
+
 /// One of these numbers.
 pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> Takes<T> {
     takes(Check::OneOf(words), whole)
@@ -290,7 +297,10 @@ impl Check {
             Check::Ranges6 => parse_ranges::<Ipv6Addr>(value).map(|_| ()),
             Check::Gateway4 => gateway::<Ipv4Net>(value, "192.0.2.1/24"),
             Check::Gateway6 => gateway::<Ipv6Net>(value, "2001:db8::1/64"),
-            Check::Address => value.parse::<IpAddr>().map(|_| ()).map_err(|_| format!("{value:?} is not an address")),
+            Check::AddressOrNone if value == "none" => Ok(()),
+            Check::Address | Check::AddressOrNone => {
+                value.parse::<IpAddr>().map(|_| ()).map_err(|_| format!("{value:?} is not an address"))
+            }
             Check::NextHop if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() => Ok(()),
             Check::NextHop => Err(format!("{value:?} is neither auto, nor none, nor an address")),
             Check::Addresses => addresses(value),

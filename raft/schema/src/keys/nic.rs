@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::check::{
-    ACTION, BOOL, INTERFACE, MAC, NETWORK_NAME, NETWORKS4, NETWORKS6, NEXT_HOP, RATE, TEXT, address, number, one_of,
+    ACTION, BOOL, INTERFACE, MAC, NETWORK_NAME, NETWORKS4, NETWORKS6, NEXT_HOP, RATE, TEXT, address_or_none, number,
+    one_of,
 };
 use super::{Family, Key, OptionalKey, table};
 use crate::id::{Mac, NetworkName};
@@ -21,20 +22,22 @@ table! {
     IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio", "e1000", "e1000e", "usb"]), "virtio",
         "VMs: the adapter model. Guests without virtio drivers support e1000e, and the oldest ones e1000.",
         since(LEVEL_9);
-    IPV4_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.address", address(), "chosen by the network",
-        "The address assigned by DHCP, or configured statically (nictype=ipvlan and routed).";
+    IPV4_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.address", address_or_none(), "chosen by the network",
+        "The address assigned by DHCP, or configured statically (nictype=ipvlan and routed). On a bridge, `none` \
+         assigns no address, and implies security.ipv4_filtering.";
     IPV4_GATEWAY: Key<String> = "ipv4.gateway", NEXT_HOP, "auto",
         "Whether the instance has a default route through it; nictype=ipvlan and routed. With mode=l2, the gateway's \
          address.", since(LEVEL_9);
     IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none",
-        "Subnets routed to the instance; networks of type ovn.", live, since(2);
+        "Subnets routed to the instance; managed networks only.", live, since(2);
     IPV4_ROUTES_EXTERNAL: OptionalKey<Vec<IpNet>> = "ipv4.routes.external", NETWORKS4, "none",
         "Subnets routed to the instance and also announced on the uplink.", live, since(2);
-    IPV6_ADDRESS: OptionalKey<Ipv6Addr> = "ipv6.address", address(), "chosen by the network", "Its IPv6 address.";
+    IPV6_ADDRESS: OptionalKey<Ipv6Addr> = "ipv6.address", address_or_none(), "chosen by the network",
+        "The same as ipv4.address for IPv6.";
     IPV6_GATEWAY: Key<String> = "ipv6.gateway", NEXT_HOP, "auto",
         "The same as ipv4.gateway for IPv6.", since(LEVEL_9);
     IPV6_ROUTES: OptionalKey<Vec<IpNet>> = "ipv6.routes", NETWORKS6, "none",
-        "IPv6 subnets routed to the instance; networks of type ovn.", live, since(2);
+        "IPv6 subnets routed to the instance; managed networks only.", live, since(2);
     IPV6_ROUTES_EXTERNAL: OptionalKey<Vec<IpNet>> = "ipv6.routes.external", NETWORKS6, "none",
         "Subnets routed to the instance and also announced on the uplink.", live, since(2);
     LIMITS_EGRESS: OptionalKey<u64> = "limits.egress", RATE, "unlimited",
@@ -83,7 +86,7 @@ table! {
     TYPE: OptionalKey<&'static str> = "type", one_of(&["nic"]), "", "Identifies the device as a network interface.";
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VLAN: OptionalKey<u16> = "vlan", number(1, 4094), "that of the bridge",
-        "VLAN of the instance's untagged packets; with nictype=ipvlan, or on a bridge that filters VLANs.",
+        "VLAN of the instance's untagged packets; with nictype=ipvlan or macvlan, or on a bridge that filters VLANs.",
         since(LEVEL_9);
     VLAN_TAGGED: OptionalKey<String> = "vlan.tagged", TEXT, "none",
         "More VLANs, for tagged packets: `10,20-29`.", since(LEVEL_9);

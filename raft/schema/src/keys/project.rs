@@ -139,7 +139,8 @@ table! {
         "The only networks that may be used: a,b.", live;
     RESTRICTED_NETWORKS_SUBNETS: OptionalKey<String> = "restricted.networks.subnets", TEXT, "all",
         "The only uplink subnets that the project's networks may use for listen addresses, external routes and \
-         subnets without NAT: `UPLINK:192.0.2.0/28`, comma-separated.", live, since(LEVEL_9);
+         subnets without NAT: `UPLINK:192.0.2.0/28`, comma-separated. Routes of interfaces on a bridge must always be \
+         listed, with the name of the bridge.", live, since(LEVEL_9);
     RESTRICTED_NETWORKS_UPLINKS: OptionalKey<String> = "restricted.networks.uplinks", TEXT, "",
         "The uplinks that the project's networks may use: a,b.", live;
     RESTRICTED_NETWORKS_ZONES: OptionalKey<String> = "restricted.networks.zones", DOMAINS, "all",

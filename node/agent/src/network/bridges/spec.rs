@@ -2,6 +2,7 @@
 
 pub(super) mod names;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_model::instance::Intent;
@@ -59,7 +60,10 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     spec.ipv6_dhcp = bridge::IPV6_DHCP.of(config);
     spec.ipv6_dhcp_stateful = bridge::IPV6_DHCP_STATEFUL.of(config);
     let reached = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
-    spec.routes = network.routes().iter().filter(|net| reached(net)).map(IpNet::trunc).collect();
+    let to_guests = view.living_on(me).flat_map(|instance| view.bridge_routes(instance));
+    let to_guests = to_guests.filter(|route| route.bridge.is(network)).map(|route| route.subnet);
+    let routes: BTreeSet<IpNet> = network.routes().iter().map(IpNet::trunc).chain(to_guests).filter(reached).collect();
+    spec.routes = routes.into_iter().collect();
     let external = bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::external(text).ok());
     spec.external = external.unwrap_or_default().iter().filter_map(external_port).collect();
     let tunnels = tunnel::of(network).into_iter();
@@ -154,7 +158,7 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
             if network.spans() {
                 lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|held| held.ipv4);
                 let stateful = network.subnet6().filter(|_| bridge::IPV6_DHCP_STATEFUL.of(&network.config));
-                lease.ipv6 = lease.ipv6.or_else(|| eui64(stateful?, mac));
+                lease.ipv6 = lease.ipv6.or_else(|| eui64(stateful.filter(|_| !nic.filter.no_ipv6)?, mac));
                 // dnsmasq compares each address with all others when it reloads. Only a restart ends a lease of IPv6.
                 let is_down = instance.run.intent == Intent::Stopped && !instance.runs();
                 if is_down && lease.ipv6.is_none() {

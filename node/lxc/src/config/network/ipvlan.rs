@@ -52,13 +52,8 @@ mod tests {
 
     #[test]
     fn the_host_answers_for_what_it_routes() {
-        let routed = Ipvlan {
-            link: "up0".into(),
-            vlan: None,
-            is_routed: true,
-            ipv4_gateway: Gateway::Member,
-            ipv6_gateway: Gateway::None,
-        };
+        let routed =
+            Ipvlan { link: "up0".into(), is_routed: true, ipv4_gateway: Gateway::Member, ipv6_gateway: Gateway::None };
         let all = [
             "ipvlan.mode = l3s",
             "link = up0",

@@ -90,6 +90,7 @@ fn interfaces_with_lists_have_their_own_chains() {
         port: IfName::new("v0").unwrap(),
         mac: HwAddr([2, 0, 0, 0, 0, 1]),
         addresses: vec!["10.0.0.9".parse().unwrap(), "fd42::9".parse().unwrap()],
+        routes: Vec::new(),
         policy,
     };
     let all = chains(&BridgeSpec { nic_acls: vec![nic], ..spec }).join("");

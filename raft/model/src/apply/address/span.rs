@@ -17,7 +17,7 @@ const MOST_INTERFACES: usize = 32;
 
 /// Refuses new addresses for an instance that has too many interfaces on such bridges.
 pub(super) fn check_count(ports: &[port::Port<'_>]) -> Outcome {
-    let assigned = || ports.iter().filter(|port| port.network.assigns_ipv4());
+    let assigned = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
     if assigned().count() > MOST_INTERFACES && assigned().any(|port| port.address.is_none()) {
         let why = format!("at most {MOST_INTERFACES} interfaces can be on bridges that span the cluster");
         return Err(invalid("devices", why));
@@ -25,17 +25,27 @@ pub(super) fn check_count(ports: &[port::Port<'_>]) -> Outcome {
     Ok(())
 }
 
-/// Gives an IPv4 address to each of these interfaces that is on such a bridge and has none. Returns the last address
+/// Returns the interfaces that still need an IPv4 address. Their `ports` are in the same order.
+fn lacking<'a>(
+    ports: &[port::Port<'_>],
+    interfaces: &'a mut [(Holder, NicAddress)],
+) -> Vec<&'a mut (Holder, NicAddress)> {
+    let all = interfaces.iter_mut().zip(ports);
+    all.filter_map(|(one, port)| (one.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(one)).collect()
+}
+
+/// Gives an IPv4 address to each of these interfaces that is on such a bridge and needs one. Returns the last address
 /// chosen on each network.
 pub(super) fn complete(
     state: &ClusterState,
+    ports: &[port::Port<'_>],
     interfaces: &mut [(Holder, NicAddress)],
 ) -> Result<BTreeMap<NetworkKey, Ipv4Addr>, Rejected> {
     let reserved: BTreeSet<(NetworkKey, Ipv4Addr)> =
         interfaces.iter().filter_map(|(_, address)| Some((address.network.clone(), address.ipv4?))).collect();
     let mut searches: BTreeMap<NetworkKey, Free<'_>> = BTreeMap::new();
     let mut given = BTreeMap::new();
-    for (_, address) in interfaces.iter_mut().filter(|(_, address)| address.ipv4.is_none()) {
+    for (_, address) in lacking(ports, interfaces) {
         let network = state.networks.get(&address.network).filter(|network| network.assigns_ipv4());
         let Some((network, subnet)) = network.zip(network.and_then(Network::subnet4)) else { continue };
         let search = searches.entry(network.id()).or_insert_with(|| Free::new(network, subnet));
@@ -72,20 +82,20 @@ pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leas
     ports.sort_by_key(|port| (!port.instance.may_run(), port.instance.created_at));
     let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
     let mut interfaces = Vec::new();
-    for port in ports {
+    for port in &ports {
         let address = NicAddress { network: id.clone(), ipv4: port.fixed.0, ipv6: port.fixed.1 };
         if let Some(ip) = address.addresses().find(|ip| !taken.insert(*ip)) {
             let why =
                 format!("two interfaces have the fixed address {ip}: change that of instance {}", port.instance.name);
             return Err(invalid(bridge::BRIDGE_SCOPE.name(), why));
         }
-        interfaces.push(((port.instance.id, port.device), address));
+        interfaces.push(((port.instance.id, port.device.clone()), address));
     }
     let fits = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::usable4(network, net, *ip));
-    for (holder, address) in interfaces.iter_mut().filter(|(_, address)| address.ipv4.is_none()) {
+    for (holder, address) in lacking(&ports, &mut interfaces) {
         address.ipv4 = before.get(&*holder).copied().flatten().filter(|ip| fits(ip) && taken.insert((*ip).into()));
     }
-    let given = complete(state, &mut interfaces)?;
+    let given = complete(state, &ports, &mut interfaces)?;
     store(state, interfaces, given);
     Ok(())
 }
@@ -96,7 +106,7 @@ pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
             let on =
                 device.nic().filter(|one| state.network_on(&instance.project, one).is_some_and(|on| on.is(network)));
-            if on.is_some_and(|one| one.ipv4.is_none() && (one.filter.ipv4 || one.logical.is_guarded())) {
+            if on.is_some_and(|one| !one.fixes_ipv4() && (one.filter.ipv4 || one.logical.is_guarded())) {
                 let (instance, key) = (&instance.name, nic::IPV4_ADDRESS.name());
                 let why =
                     format!("device {name} of instance {instance} is filtered by its address: set its {key} first");

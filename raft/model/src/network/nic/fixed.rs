@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{Properties, fits, routed};
+use super::{Properties, fits, routed, routes};
 use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
@@ -117,6 +117,7 @@ pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
             }
         }
     }
+    routes::check(before, after, instance)?;
     routed::check(before, after, instance)
 }
 

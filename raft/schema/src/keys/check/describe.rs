@@ -27,6 +27,7 @@ impl Check {
             Check::Gateway4 => "an address with prefix length (`192.0.2.1/24`), or `none`".into(),
             Check::Gateway6 => "an address with prefix length (`2001:db8::1/64`), or `none`".into(),
             Check::Address => "an address (`192.0.2.1`, `2001:db8::1`)".into(),
+            Check::AddressOrNone => "`none` or an address (`192.0.2.1`, `2001:db8::1`)".into(),
             Check::NextHop => "`auto`, `none` or an address (`192.0.2.1`, `2001:db8::1`)".into(),
             Check::Mac => "a hardware address (`00:16:3e:00:00:01`)".into(),
             Check::Addresses => "addresses (`192.0.2.1,2001:db8::1`)".into(),
@@ -86,6 +87,7 @@ impl Check {
             | Check::Gateway4
             | Check::Gateway6
             | Check::Address
+            | Check::AddressOrNone
             | Check::NextHop
             | Check::Addresses
             | Check::Mac

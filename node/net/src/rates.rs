@@ -1,0 +1,28 @@
+//! Rules that limit the rate of a guest interface. Traffic above a rate is dropped in both directions: queues would belong
+//! to the interface, and disappear with it.
+
+use basalt_model::device::Rates;
+
+/// Two of the largest packets that a guest hands over, in bytes. The kernel adds one second's worth: that much can pass
+/// at once after a pause.
+const BURST: u64 = 128 << 10;
+
+/// Returns the rules for what the guest sends.
+pub(crate) fn sent(rates: Rates) -> impl Iterator<Item = String> {
+    let priority = rates.priority.map(|class| format!("meta priority set {:04x}:{:04x}", class >> 16, class & 0xffff));
+    priority.into_iter().chain(rates.egress.map(above))
+}
+
+/// Returns the rule for what it receives.
+pub(crate) fn received(rates: Rates) -> Option<String> {
+    rates.ingress.map(above)
+}
+
+/// Drops traffic above `rate` bits per second.
+fn above(rate: u64) -> String {
+    if rate == 0 {
+        return "drop".to_owned();
+    }
+    let bytes = (rate / 8).max(1);
+    format!("limit rate over {bytes} bytes/second burst {BURST} bytes drop")
+}

@@ -1,0 +1,121 @@
+//! Subnets that a member routes to an interface on a managed bridge. The filters of the interface pass their addresses, so
+//! they must not belong to anything else.
+//!
+//! Only what a command changes is checked, as in [`super::fixed`].
+
+use ipnet::IpNet;
+
+use super::{Properties, ROUTE_KEYS};
+use crate::device::{self, Nic};
+use crate::instance::{Devices, Instance};
+use crate::keys::nic::{IPV4_ROUTES, IPV6_ROUTES};
+use crate::network::{Network, NetworkKind, check};
+use crate::rejected::{Outcome, invalid};
+use crate::{ClusterState, InstanceId, ProjectName, Rejected};
+
+/// Bounds the time that apply spends comparing routes.
+const MOST_ROUTES: usize = 256;
+
+/// A subnet that is routed to an interface.
+#[derive(Debug)]
+pub struct Route<'a> {
+    pub bridge: &'a Network,
+    pub subnet: IpNet,
+    device: String,
+}
+
+impl ClusterState {
+    /// Returns the routes of an instance's interfaces on bridges.
+    pub fn bridge_routes(&self, instance: &Instance) -> Vec<Route<'_>> {
+        interfaces(self, instance).iter().flat_map(|(name, nic)| of(self, &instance.project, name, nic)).collect()
+    }
+
+    /// Whether a new interface with these properties could keep the routes in `key`.
+    pub fn can_route(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
+        let device = device::parse(properties).ok();
+        let routes = device.as_ref().and_then(|device| Some(of(self, project, "", device.nic()?))).unwrap_or_default();
+        routes.iter().filter(|route| route.key() == key).all(|route| route.check(self, &claimed(self, None)).is_ok())
+    }
+}
+
+impl Route<'_> {
+    fn key(&self) -> &'static str {
+        if self.subnet.addr().is_ipv4() { IPV4_ROUTES.name() } else { IPV6_ROUTES.name() }
+    }
+
+    /// The errors name no other object, which may belong to another project.
+    fn check(&self, state: &ClusterState, claimed: &[IpNet]) -> Outcome {
+        let Route { bridge, subnet, device } = self;
+        let field = format!("devices.{device}.{}", self.key());
+        let overlaps = |other: IpNet| subnet.contains(&other) || other.contains(subnet);
+        let uses_it = |network: &Network| {
+            let is_other_bridge = network.kind == NetworkKind::Bridge && !network.is(bridge);
+            let own = network.subnets().filter(|_| network.kind != NetworkKind::Physical);
+            let routed = network.routes().into_iter().filter(|_| is_other_bridge);
+            own.chain(routed).chain(network.listening().map(IpNet::from)).any(overlaps)
+        };
+        let v4 = subnet.addr().is_ipv4();
+        if !bridge.subnets().any(|own| own.addr().is_ipv4() == v4) {
+            Err(invalid(&field, format!("needs {} of network {}", bridge.gateway_key(v4), bridge.name)))
+        } else if check::member_in(state, subnet).is_some() {
+            Err(invalid(&field, format!("{subnet} contains an address of a member")))
+        } else if state.networks.values().any(uses_it) {
+            Err(invalid(&field, format!("{subnet} overlaps a subnet, a route or a listen address of a network")))
+        } else if claimed.iter().copied().any(overlaps) {
+            Err(Rejected::Taken(format!("{field}: {subnet} overlaps another route of an interface")))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Checks the routes that an instance has after a change, but not before it.
+pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
+    let mut known = before.instances.get(&instance.id).map(|known| before.bridge_routes(known)).unwrap_or_default();
+    let (old, new): (Vec<_>, Vec<_>) = after.bridge_routes(instance).into_iter().partition(|route| {
+        let same = known.iter().position(|old| old.subnet == route.subnet && old.bridge.is(route.bridge));
+        same.map(|at| known.swap_remove(at)).is_some()
+    });
+    if new.is_empty() {
+        return Ok(());
+    }
+    if old.len() + new.len() > MOST_ROUTES {
+        return Err(invalid(
+            "devices",
+            format!("at most {MOST_ROUTES} subnets can be routed to an instance on bridges"),
+        ));
+    }
+    let mut claimed = claimed(after, Some(instance.id));
+    claimed.extend(old.iter().map(|route| route.subnet));
+    new.iter().try_for_each(|route| route.check(after, &claimed).map(|()| claimed.push(route.subnet)))
+}
+
+fn of<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
+    let bridge = state.network_on(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
+    let route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
+    nic.logical.routes.iter().filter_map(route).collect()
+}
+
+/// Returns the subnets that members and uplinks route to instances.
+fn claimed(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
+    let mut all = Vec::new();
+    for instance in state.instances.values().filter(|instance| Some(instance.id) != except) {
+        for (name, nic) in interfaces(state, instance) {
+            all.extend(of(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
+            all.extend(nic.logical.external_routes);
+        }
+    }
+    all
+}
+
+/// Returns the interfaces of an instance that has routes. Few have any, and the devices of the others need not be parsed.
+fn interfaces(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
+    let has_routes =
+        |devices: &Devices| devices.values().any(|one| ROUTE_KEYS.iter().any(|key| one.contains_key(*key)));
+    let mut profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
+    if !has_routes(&instance.spec.devices) && !profiles.any(|profile| has_routes(&profile.devices)) {
+        return Vec::new();
+    }
+    let devices = state.parsed_devices(&instance.project, &instance.spec);
+    devices.into_iter().filter_map(|(name, device)| Some((name, device.nic()?.clone()))).collect()
+}

@@ -1,0 +1,42 @@
+//! What needs Debian's kernel. A test of the parent module runs this in an emulated host.
+
+use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::{host, image};
+
+fn run(node: &Node, line: &str) -> String {
+    node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+#[test]
+#[ignore = "needs AppArmor and VLANs"]
+fn a_container_is_confined_and_has_vlans() {
+    let bed = Testbed::cluster(&Options::real(1)).unwrap();
+    let (node, file) = (&bed.nodes[0], bed.dir().join("busybox.tar.gz"));
+    image::busybox(&file).unwrap();
+    node.basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
+    run(node, "launch busybox c -c limits.memory=64MiB");
+    let seen = run(node, "exec c -- cat /proc/self/attr/current /sys/fs/cgroup/memory.max");
+    assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
+    has_vlans(node);
+}
+
+/// The member is also the far end of both links, where it answers only in each VLAN.
+fn has_vlans(node: &Node) {
+    let links = "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore
+        ip link add up0 up type veth peer name far; ip link set far up
+        ip link add link far name far.5 up type vlan id 5; ip address add 10.5.0.1/24 dev far.5
+        ip link add br7 up type bridge vlan_filtering 1; bridge vlan add dev br7 vid 7 self
+        ip link add link br7 name br7.7 up type vlan id 7; ip address add 10.7.0.1/24 dev br7.7";
+    host::run(&["nsenter", &format!("--net=/run/netns/{}", node.netns), "sh", "-ec", links]).unwrap();
+    let reaches = |vlan: u8| {
+        run(node, &format!("exec c -- ip address add 10.{vlan}.0.2/24 dev lan{vlan}"));
+        run(node, &format!("exec c -- ping -c 1 -W 20 10.{vlan}.0.1"));
+    };
+    run(node, "config device add c shared nic nictype=macvlan parent=up0 vlan=5 name=lan5");
+    reaches(5);
+    run(node, "stop --force c");
+    run(node, "config device add c port nic nictype=bridged parent=br7 vlan=7 name=lan7");
+    run(node, "start c");
+    reaches(5);
+    reaches(7);
+}
