@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 
 use crate::driver::{LxcDriver, step};
-use crate::process::{PidFd, Process, is_before_exec};
+use crate::process::{PidFd, Process};
 use crate::sealed::{Sealed, lacks_host_root};
 use crate::seccomp;
 use detach::detach_after;
@@ -253,7 +253,7 @@ impl LxcProcess {
                 // As early as possible, as output before this gets additional carriage returns.
                 is_ready = is_ready || started && self.make_raw()?;
                 // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
-                let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| is_before_exec(*inner));
+                let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| inner.is_before_exec());
                 if is_ready && !is_early {
                     return Ok(());
                 }

@@ -14,14 +14,6 @@ pub(crate) fn init_of(monitor: Process) -> Option<Process> {
     inits.into_iter().find(|child| child.pid_namespace_depth() > monitor.pid_namespace_depth())
 }
 
-/// Whether a process still runs the program of its parent, as it has not called `execve` since it was forked.
-pub(crate) fn is_before_exec(process: Process) -> bool {
-    const PF_FORKNOEXEC: u32 = 0x40;
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid)).unwrap_or_default();
-    let flags = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(6)?.parse::<u32>().ok());
-    flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && process.alive()
-}
-
 /// LXC's processes for one container.
 #[derive(Debug, Default)]
 pub(crate) struct EngineProcesses {

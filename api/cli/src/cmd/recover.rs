@@ -71,7 +71,8 @@ fn show(found: &Findings, output: Output) -> Result<()> {
         output::note(format!("Missing: {missing}"));
     }
     if found.volumes.is_empty() {
-        output::note("There is nothing to recover.");
+        let rest = if found.notes.is_empty() { "" } else { ", apart from what the notes above mention" };
+        output::note(format!("There is nothing to recover{rest}."));
     }
     output.list(&found.volumes, || {
         let mut table = Table::new(["PROJECT", "TYPE", "NAME", "POOL", "LOCATION", "SNAPSHOTS"]);

@@ -35,6 +35,14 @@ impl Process {
         parse_stat(&stat) == Some(('S', self.since))
     }
 
+    /// Whether it still runs the program of its parent, as it has not called `execve` since it was forked.
+    pub fn is_before_exec(self) -> bool {
+        const PF_FORKNOEXEC: u32 = 0x40;
+        let stat = read(self.pid, "stat").unwrap_or_default();
+        let flags = fields(&stat).and_then(|mut fields| fields.nth(6)?.parse::<u32>().ok());
+        flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && self.alive()
+    }
+
     /// Opens a pidfd, which stays unambiguous even when the pid is reused. `None` if the process has ended.
     pub fn open(self) -> io::Result<Option<PidFd>> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
@@ -181,6 +189,17 @@ mod tests {
         let stat = "12 (a) S 1 (x) R 3) S 1 12 12 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 1 2";
         assert_eq!(parse_stat(stat), Some(('S', 987_654)));
         assert_eq!(parse_stat("12 (a"), None);
+    }
+
+    /// To the kernel, a thread is such a process.
+    #[test]
+    fn a_forked_process_is_before_its_exec() {
+        let is_before = |link: &str| {
+            let pid = std::fs::read_link(link).unwrap().file_name().unwrap().to_string_lossy().parse().unwrap();
+            Process::find(pid).unwrap().is_before_exec()
+        };
+        assert!(!is_before("/proc/self"));
+        assert!(std::thread::spawn(move || is_before("/proc/thread-self")).join().unwrap());
     }
 
     #[test]

@@ -133,9 +133,8 @@ fn monitors(id: InstanceId) -> usize {
 async fn the_agent_may_be_killed_at_any_moment() {
     let Some(bed) = TestBed::new() else { return };
     let spec = bed.guest(RootKind::Mapped);
-    let seed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos();
-    println!("seed {seed}");
-    let mut random = u64::from(seed) | 1;
+    let mut random: u64 = std::env::var("HOST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    println!("HOST_SEED={random} replays this run");
     let (mut running, mut none) = (0, 0);
     for round in 0..25 {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
