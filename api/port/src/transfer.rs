@@ -28,7 +28,8 @@ pub struct Rounds {
 /// Looks for transfers on all members.
 #[async_trait]
 pub trait Transfers: Debug + Send + Sync {
-    /// Returns how far member `node` is with receiving a volume; `None` if it is not, or cannot be asked.
+    /// Returns how far member `node` is with receiving a volume, or with sending the memory of its VM; `None` if it does
+    /// neither, or cannot be asked.
     async fn to(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
 
     /// Returns the rounds of a move to member `node`, also for a while after it has ended. `None` if there are none, or if the

@@ -22,6 +22,7 @@ use basalt_model::{Command, InstanceId, ProposeError, StateView};
 use basalt_runtime::OnExit;
 use basalt_step::StepError;
 use basalt_step::user_error::recorded;
+use basalt_storage::Progress;
 use tokio::time::timeout;
 
 use crate::context::{Agent, Context, over};
@@ -164,7 +165,7 @@ async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(
     let vm = engine.send(instance.id, lines, pause).await?;
     let copying = Copying::begin(ctx, instance.id.into(), allowed);
     let rate = rate(&ctx.cluster.view(), &instance, &moving);
-    approach(&*vm, copying, rate).await?;
+    approach(ctx, (instance.id, &*vm), copying, rate).await?;
     ctx.cluster.propose(advance(migration_id, LiveStage::Paused)).await?;
     let late = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
     // Once for its memory, and once for its disk.
@@ -188,10 +189,22 @@ async fn copy(vm: &dyn Sending, rate: Option<u64>) -> Result<Duration, StepError
 }
 
 /// Sends the VM until little of it is left, and it is paused.
-async fn approach(vm: &dyn Sending, mut copying: Copying<'_>, rate: Option<u64>) -> Result<(), StepError> {
+async fn approach(
+    ctx: &Context,
+    (id, vm): (InstanceId, &dyn Sending),
+    mut copying: Copying<'_>,
+    rate: Option<u64>,
+) -> Result<(), StepError> {
     while !copying.is_enough(copy(vm, rate).await?)? {}
     vm.begin_memory().await?;
-    let mut paused = vm.paused();
+    let progress = Progress::new();
+    let _shown = ctx.pools.transfers.show(id.into(), &progress);
+    // The total grows as the guest dirties pages again.
+    let report = |done: u64, left: u64| {
+        progress.set_total(done.saturating_add(left));
+        progress.add(done.saturating_sub(progress.get().0));
+    };
+    let mut paused = vm.paused(&report);
     loop {
         let again = async {
             tokio::time::sleep(BREAK).await;

@@ -124,12 +124,12 @@ pub trait Sending: Send + Sync + Debug {
     async fn begin_memory(&self) -> Result<(), Error>;
 
     /// Waits until little of the memory is left. The guest is paused from then on. Meanwhile, the changes of its disk can be
-    /// copied.
+    /// copied. `report` is called with the bytes of memory that are done, and those that are left.
     ///
     /// # Errors
     /// It writes so much that the rest would take longer than the `pause` that was chosen, for example. Without one, the engine
     /// finds a longer one for such a guest.
-    async fn paused(&self) -> Result<(), Error>;
+    async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error>;
 
     /// Sends the rest of a paused guest, whose disk was copied to the last change. It stays paused.
     async fn finish(&self) -> Result<(), Error>;

@@ -52,7 +52,7 @@ impl Sending for Leaving {
         Ok(())
     }
 
-    async fn paused(&self) -> Result<(), Error> {
+    async fn paused(&self, _: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         // The disk is copied beside the memory.
         while self.steps.lock().unwrap().last() != Some(&"disk") {
             tokio::time::sleep(Duration::from_millis(10)).await;

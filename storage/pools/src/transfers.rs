@@ -1,4 +1,4 @@
-//! Volumes in transit to this host.
+//! Volumes in transit to this host, and the memory of VMs that leave it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

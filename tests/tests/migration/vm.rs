@@ -5,7 +5,7 @@ use basalt_model::instance::Kind;
 use basalt_tests::migration::{BOOT, SMALL, import_busybox, launch_vm, owner, relocate, wait_for_agent};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, require, vms, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::migration::counter::{self, last, run};
 use crate::migration::phase::Phase;
@@ -85,6 +85,22 @@ fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     member.basalt(&["delete", "--force", "c"]).map(drop)
 }
 
+/// Moves the VM, and checks that the progress of its memory is shown. Returns the operation.
+fn move_and_watch(source: &Node, target: &Node) -> Value {
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(|| relocate(&source.api(), "v1", &target.name, None).unwrap());
+        let mut shown = String::new();
+        let has_memory = |shown: &str| shown.contains("Copying memory to") && shown.contains('%');
+        while !has_memory(&shown) && !moving.is_finished() {
+            shown = source.api().get("/1.0/migrations?recursion=1").unwrap().to_string();
+            std::thread::sleep(SECOND / 50);
+        }
+        let moved = moving.join().unwrap();
+        assert!(has_memory(&shown), "{shown}");
+        moved
+    })
+}
+
 #[test]
 fn a_vm_keeps_its_memory() {
     require!(facility::live_migration());
@@ -98,13 +114,14 @@ fn a_vm_keeps_its_memory() {
     let memory = api.get("/1.0/instances/v1").unwrap()["config"]["limits.memory"].as_str().unwrap().to_owned();
     let memory = memory.strip_suffix("MiB").unwrap().parse::<u64>().unwrap() << 20;
     assert!((memory..2 * memory).contains(&size), "the plan has the memory and the small disks: {plan}");
-    let moved = relocate(&api, "v1", &second.name, None).unwrap();
+    let moved = move_and_watch(first, second);
     let down = moved["metadata"]["downtime_ms"].as_u64().unwrap_or_else(|| panic!("{moved}"));
     println!("the VM was paused for {down} ms");
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
-    let after = counted(second).unwrap();
+    // Without retries: the command waits for the guest's agent.
+    let after = second.basalt(&["exec", "v1", "--", "cat", "/root/count"]).unwrap();
     assert_eq!(run(&after), run(&before), "the counter has restarted");
     wait::until_true("the counter continues", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
     still_connected(third).unwrap();

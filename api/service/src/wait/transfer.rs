@@ -54,6 +54,12 @@ pub async fn transferred(tasks: &TaskContext, volume: VolumeId) -> Option<(Strin
         }
     };
     let (transfer, rounds) = tokio::join!(tasks.transfers.to(node, volume), rounds);
+    if transfer.is_none()
+        && let Some(moving) = moving.filter(|moving| moving.stage() == Some(LiveStage::Copying))
+        && let Some(memory) = tasks.transfers.to(moving.from, volume).await
+    {
+        return Some((text(&format!("Copying memory to {name}"), Some(memory), None)?, Some(memory.took)));
+    }
     Some((text(&format!("Copying to {name}"), transfer, rounds)?, transfer.map(|transfer| transfer.took)))
 }
 

@@ -225,6 +225,12 @@ pub(crate) struct Migration {
 pub(crate) struct Ram {
     /// Number of times that changed memory was looked for.
     pub(crate) dirty_sync_count: u64,
+    /// Pages that were sent, and zero pages, which need not be.
+    pub(crate) normal: u64,
+    pub(crate) duplicate: u64,
+    pub(crate) page_size: u64,
+    /// In bytes.
+    pub(crate) remaining: u64,
 }
 
 /// Memory in bytes.

@@ -80,7 +80,7 @@ impl Sending for Outgoing {
         Ok(())
     }
 
-    async fn paused(&self) -> Result<(), Error> {
+    async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         let mut progress = Progress::default();
         let rest = loop {
             let (begun, request) = (Instant::now(), Request::SendMemory { all: progress.rounds == 0 });
@@ -88,6 +88,7 @@ impl Sending for Outgoing {
             if let Some(rest) = progress.add(round, begun.elapsed()) {
                 break rest;
             }
+            report(progress.sent, round.left);
         };
         if let Some(allowed) = self.allowed.filter(|allowed| rest > SHORT.max(*allowed)) {
             return Err(Error::Unsupported(format!(

@@ -210,13 +210,15 @@ impl Sending for Outgoing {
         begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 
-    async fn paused(&self) -> Result<(), Error> {
+    async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         let most = self.chosen.unwrap_or(LONGEST_PAUSE);
         let (mut limit, mut time_limit) = (PAUSE.min(most), TIMEOUT);
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
             let Some(seen) = self.progress().await? else { return Ok(()) };
-            let looks = seen.ram.as_ref().map_or(0, |ram| ram.dirty_sync_count);
+            let ram = seen.ram.unwrap_or_default();
+            report(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
+            let looks = ram.dirty_sync_count;
             let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, (looks, Instant::now()));
             if looks > time_limit && is_slow {
                 let expected = seen.expected_downtime.unwrap_or_default();
