@@ -205,10 +205,13 @@ fn lists_and_exports(pair: &Pair, own: &Cli) {
 fn with_own(pair: &Pair, own: &Cli, mode: &str) {
     let run = |line: &str| own.run(&line.split(' ').chain(["--mode", mode]).collect::<Vec<_>>());
     let (source, node) = (format!("other:own-{mode}"), pair.node());
+    pair.cli.run(&["profile", "device", "set", "other:default", "root", "size=1GiB"]);
     pair.cli.run(&["init", "other:busybox", &source]);
     pair.write(&source, "one");
     pair.snapshot(&source, "s0");
     run(&format!("move {source} basalt:"));
+    let size = node.basalt(&["config", "device", "get", &format!("own-{mode}"), "root", "size"]).unwrap();
+    assert_eq!(size.trim(), "1GiB", "it keeps the size that its profile had");
     assert!(!pair.there(&format!("containers/own-{mode}")).exists());
     assert_eq!(ours(node, &format!("own-{mode}")), "one 5");
     run(&format!("copy basalt:own-{mode}/s0 {source}"));
@@ -245,4 +248,31 @@ fn incus_pushes() {
 #[ignore = "make deep"]
 fn lxd_pulls_and_relays() {
     all(Client::Lxc, &LXD, &[PULL, RELAY]);
+}
+
+/// The client edits the copy as soon as either cluster reports the end of the transfer.
+#[test]
+#[ignore = "make deep"]
+fn incus_refreshes_between_two_clusters_80_times() {
+    require!(Cli::missing(Client::Incus));
+    let bed = Testbed::start(&Options::real(2)).unwrap();
+    let cli = Cli::new(Client::Incus, &bed).unwrap();
+    for (node, remote) in bed.nodes.iter().zip(["a", "b"]) {
+        node.init().unwrap();
+        let printed = node.basalt(&["trust", "token", "incus"]).unwrap();
+        let token = printed.split_whitespace().last().unwrap();
+        cli.run(&["remote", "add", remote, &node.url(), "--accept-certificate", "--token", token]);
+    }
+    let file = bed.dir().join("busybox.tar.gz");
+    image::busybox(&file).unwrap();
+    cli.run(&["image", "import", file.to_str().unwrap(), "a:", "--alias", "busybox"]);
+    cli.run(&["init", "a:busybox", "a:c1"]);
+    for (round, mode) in (0..80).zip([PULL, PUSH, RELAY].iter().cycle()) {
+        let round = round.to_string();
+        cli.run_with_input(&["file", "push", "-", &format!("a:c1/{LETTER}")], &round);
+        cli.run(&["config", "set", "a:c1", &format!("user.round={round}")]);
+        cli.run(&["copy", "a:c1", "b:c2", "--refresh", "--mode", mode.name]);
+        assert_eq!(cli.line(&["file", "pull", &format!("b:c2/{LETTER}"), "-"]), round);
+        assert_eq!(cli.line(&["config", "get", "b:c2", "user.round"]), round);
+    }
 }

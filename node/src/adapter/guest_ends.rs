@@ -28,3 +28,17 @@ fn happening(End { project, name, crash }: End) -> Happening {
         context: crash.into_iter().map(|why| ("reason".to_owned(), why.into())).collect(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_has_its_own_event() {
+        let one = basalt_model::testing::instance("a");
+        let event = |crash| happening(End { project: one.project.clone(), name: one.name.clone(), crash });
+        let crashed = event(Some("panic".into()));
+        assert_eq!([event(None).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
+        assert_eq!(crashed.context["reason"], "panic");
+    }
+}

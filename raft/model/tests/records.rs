@@ -284,3 +284,11 @@ fn an_instance_is_created_on_a_member_or_waits_for_one() {
     world.ok(on("c", B));
     assert_eq!(world.get("c").placement.owner(), None, "a repeated command changes nothing");
 }
+
+#[test]
+fn too_few_voters_are_reported_with_the_consequence() {
+    let mut world = World::new();
+    world.0.members.insert(NodeId(3), testing::member(NodeId(3), "third"));
+    let causes = decision::warning::causes(&world.0, &[NodeId(1), B], Timestamp(10));
+    assert!(causes.values().any(|why| why.contains("one more failure stops the cluster")), "{causes:?}");
+}

@@ -102,6 +102,14 @@ has "$(on m1 'basalt backup target show nas')" 'backup: .*c2'
 has "$(refused site -e "$(variables | tail -2 | sed 's/: 0011/: ff11/; 1s/.*/{"backup_targets": [/; 2s/^ *-\(.*\)/\1]}/')")" 'the key of nas must'
 eventually python3 "$here/../metrics/queries.py" http://10.99.0.2:9090
 
+step "a reload that Prometheus has rejected is repeated"
+reloaded() { [[ $(curl -s --noproxy '*' http://10.99.0.2:9090/metrics) = *"config_last_reload_successful $1"* ]]; }
+on m2 'cp -p /etc/prometheus/prometheus.yml /root/good; echo "[" >>/etc/prometheus/prometheus.yml; systemctl reload prometheus'
+eventually reloaded 0
+on m2 'cp -p /root/good /etc/prometheus/prometheus.yml'
+play site
+reloaded 1
+
 step "replace_member takes a new machine for a broken one"
 has "$(refused replace_member -e member=m9)" 'name a host of the group basalt'
 cut_power m1

@@ -74,17 +74,22 @@ fn connects(bed: &Testbed) {
     let api = bed.nodes[0].api();
     for (name, node) in ["a", "b", "c"].into_iter().zip(&bed.nodes) {
         launch(&api, name, Some(&node.name), &Value::Null);
+        let shown = api.get(&format!("/1.0/instances/{name}?recursion=1")).unwrap();
+        assert!(shown["state"]["processes"].as_i64().unwrap() > 0, "{shown}");
     }
     for (from, to) in [("a", "b"), ("b", "c"), ("c", "a")] {
         reaches(bed, from, to);
         let listed = leases(bed, to);
         assert_eq!(listed[0], address(&api, to));
+        assert!(listed[1].contains(':'), "{listed:?}");
         for ip in listed {
             soon(&format!("{from} reaches {ip}"), || pings(bed, from, &ip));
             soon(&format!("{to} is {ip}"), || does(bed, from, &format!("nslookup {to}.basalt | grep -q {ip}")));
         }
         soon(&format!("{from} has NAT"), || pings(bed, from, &bed.fabric.gateway().to_string()));
     }
+    let networks = run(bed, "network list -f csv");
+    assert!(!networks.contains("bst") && !networks.contains("bsx"), "our own ports are no networks: {networks}");
     assert_eq!(exec(&bed.nodes[0], "a", "cat /sys/class/net/eth0/mtu"), "1450");
     soon("a packet of the full size passes", || pings(bed, "a", "-4 -s 1422 b"));
     exec(&bed.nodes[0], "b", "dd if=/dev/zero of=/var/www/large bs=1000 count=1000 2>/dev/null");
@@ -208,6 +213,7 @@ fn converts(bed: &Testbed) {
     }
     let (d, gone) = (address(&api, "d"), address(&api, "gone"));
     assert!(leases(bed, "gone").contains(&gone));
+    assert!(leases(bed, "d").iter().any(|ip| ip.contains(':')));
     run(bed, "delete --force gone");
     soon("the lease of a deleted instance ends", || leases(bed, "gone").is_empty());
 

@@ -6,6 +6,7 @@ on h2 'basalt -q image import /job/debian.tar --alias debian; basalt -q launch d
 launch=$!
 
 step "the package has set the host up"
+has "$(on h1 'basalt version --client')" '\+[0-9a-f]{7,}'
 same "control groups" cgroup2fs "$(on h1 'stat --file-system --format=%T /sys/fs/cgroup')"
 on h1 'grep "^[a-z]" /usr/lib/sysctl.d/50-basalt.conf | while read -r key _ value; do [ "$(sysctl -n $key)" = "$value" ]; done
     test -d /sys/module/vhost_vsock'

@@ -14,10 +14,15 @@ inside db 'echo late >/root/note'
 write_records db /root/log /srv/log
 eventually records db /srv/log
 
+address_of_db() { inside db 'busybox ip -4 address show eth0' | grep -o 'inet [0-9.]*'; }
+eventually is_online db
+own_address=$(address_of_db)
+
 # is_whole HOST
 is_whole() {
     eventually runs_on db "$1"
     eventually is_online db
+    same "its address" "$own_address" "$(address_of_db)"
     has_data db /srv/data
     same "the owner of a file" 33:34 "$(inside db 'busybox stat -c %u:%g /srv/data')"
     has "$(on "$1" "getfacl -p /proc/$(pid_of "$1" db)/root/srv/data")" '^mask::r--'

@@ -84,6 +84,9 @@ fn ambiguous_names(node: &Node, path: &Path) {
 
 fn as_tenant(bed: &Testbed, file: &str) {
     let node = &bed.nodes[0];
+    run(node, "project create bare -c limits.cpu=4 -c features.profiles=false");
+    let text = stderr(node, "launch nope c --project bare", false);
+    assert!(text.contains("nope") && text.contains("limits.cpu"), "all that is missing is named at once: {text}");
     run(node, "project create lab -c restricted=true -c restricted.snapshots=allow -c features.profiles=false");
     let token = run(node, "trust token tenant --projects lab");
     let tenant = Cli::named(Client::Basalt, bed, "tenant").unwrap();
