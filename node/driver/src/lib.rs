@@ -43,6 +43,8 @@ pub use guest::{
 pub use migrate::{Lines, Migratable, Sending};
 pub use stateful::Stateful;
 
+use std::path::Path;
+
 use async_trait::async_trait;
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
@@ -56,6 +58,12 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
 
     /// Whether the guest has a runtime directory of this engine. Only asked of engines that share a kind of guest.
     fn has(&self, _id: InstanceId) -> bool {
+        false
+    }
+
+    /// Whether a guest, if it runs, can write to this disk or directory of the host. Only engines need to answer whose
+    /// guests can keep a device that their configuration has lost.
+    fn writes_to(&self, _id: InstanceId, _source: &Path) -> bool {
         false
     }
 

@@ -24,7 +24,7 @@ mod usage;
 mod vm_record;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -338,6 +338,11 @@ impl InstanceDriver for QemuDriver {
 
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.reported_links(id).await
+    }
+
+    fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
+        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
+        devices.is_some_and(|devices| devices.plugged.iter().any(|held| held.device.writes_to(source)))
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {

@@ -52,6 +52,7 @@ fn vms_are_created_empty_or_imported() {
     rows.row("virtual machine: create --iso, --windows", || empty::installation(&bed));
     rows.row(IMPORT, || import(&bed));
     rows.done();
+    empty::keeps_a_detached_volume(&bed);
 }
 
 #[test]

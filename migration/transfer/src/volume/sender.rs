@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_driver::{Disk, Drivers, State};
-use basalt_model::instance::Instance;
+use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::pool::Pool;
@@ -258,11 +258,17 @@ impl VolumeSender {
         if let Some(epoch) = ask.target_epoch {
             let held = self.pools.lock(ask.source).write().await;
             self.down_for_good(ask.source, epoch).await?;
+            self.released(ask.source).await?;
             return Ok(held);
         }
         let view = self.cluster.view();
         let source = source_volume(&view, ask.source)?;
-        let vms = if source.content() == Content::Block { source.users() } else { Vec::new() };
+        let users = source.users();
+        // Only such a volume can move on its own, which deletes it here.
+        if users.is_empty() && ask.point.is_none() {
+            self.released(ask.source).await?;
+        }
+        let vms = if source.content() == Content::Block { users } else { Vec::new() };
         if vms.is_empty() || ask.point.is_some() || at_once {
             return Ok(self.pools.lock(ask.source).read().await);
         }
@@ -274,6 +280,33 @@ impl VolumeSender {
             }
         }
         Ok(held)
+    }
+
+    /// Refuses a storage volume that a running VM can still write to, although it was detached: a SATA disk stays until
+    /// the VM stops, and others until the guest releases them.
+    pub async fn released(&self, id: VolumeId) -> Result<(), StepError> {
+        let view = self.cluster.view();
+        let Some(volume) = view.volumes.get(&id) else { return Ok(()) };
+        let vms: Vec<&Instance> =
+            view.living_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
+        if vms.is_empty() {
+            return Ok(());
+        }
+        let source = match self.pools.get(&volume.pool)?.volumes.open(id).await? {
+            Some(Attached::Device { disk, .. }) => disk,
+            Some(Attached::Directory(root)) => root.path,
+            None => return Ok(()),
+        };
+        for vm in vms {
+            if self.drivers.of(vm).is_some_and(|driver| driver.writes_to(vm.id, &source)) && self.runs(vm.id).await? {
+                let why = format!(
+                    "virtual machine {} has not released storage volume {}: restart or stop it first",
+                    vm.name, volume.name
+                );
+                return Err(StepError::Refused(why));
+            }
+        }
+        Ok(())
     }
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.

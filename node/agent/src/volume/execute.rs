@@ -80,6 +80,7 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
     if let Some(user) = running(ctx, volume).await?.first() {
         return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
     }
+    ctx.volume_sender.released(volume.id).await?;
     match job.work {
         Work::Restore(snapshot) => restore(&store, volume, snapshot).await,
         Work::Receive | Work::Refresh(_) if is_refreshed(&store, volume).await? => Ok(()),

@@ -1,6 +1,8 @@
 //! Devices that a running VM can gain and lose: its network interfaces, its disks, and directories and
 //! hardware of the host.
 
+use std::path::Path;
+
 use basalt_driver::{Disk, Error, GuestSpec, Nic};
 use basalt_model::device::{DiskBus, DiskIo, NicBus};
 use basalt_model::vm_rules::UnsavableDevice;
@@ -77,6 +79,17 @@ impl Device {
         match self {
             Device::Pci(device) => Some(device),
             Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Usb(_) => None,
+        }
+    }
+
+    /// Whether the guest can write to this disk or directory of the host through it.
+    pub(crate) fn writes_to(&self, source: &Path) -> bool {
+        match self {
+            Device::Drive(drive) => !drive.readonly && drive.path == source,
+            Device::FileSystem(shared) => {
+                !shared.readonly && source.canonicalize().is_ok_and(|root| shared.source.starts_with(root))
+            }
+            Device::Interface(_) | Device::Pci(_) | Device::Usb(_) => false,
         }
     }
 

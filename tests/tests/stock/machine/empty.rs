@@ -64,6 +64,27 @@ pub(super) fn publish(bed: &Bed) {
     bed.run(&["delete", "--force", "v2"]);
 }
 
+/// A SATA disk stays in a running VM that it is detached from. A move of its volume would lose what the guest writes.
+pub(super) fn keeps_a_detached_volume(bed: &Bed) {
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let (run, refused) = (|line| bed.run(&words(line)), |line| bed.refused(&words(line)));
+    create(bed);
+    run("storage create aside dir");
+    bed.run(&[words("storage volume create default held --type block size=8MiB --target"), vec![&bed.home]].concat());
+    run("storage volume snapshot create default held early");
+    run("config device add v2 held disk pool=default source=held io.bus=sata");
+    run("start v2");
+    run("config device remove v2 held");
+    let relocate = "storage volume move default/held aside/held";
+    for error in [relocate, "storage volume snapshot restore default held early"].map(refused) {
+        assert!(error.contains("v2 has not released storage volume held"), "{error}");
+    }
+    run("stop --force v2");
+    for line in [relocate, "storage volume delete aside held", "storage delete aside", "delete v2"] {
+        run(line);
+    }
+}
+
 /// VMs awaiting installation get their CDs, and are placed where those are.
 pub(super) fn installation(bed: &Bed) {
     let small = ["-d", "root,size=64MiB", "-c", "limits.memory=256MiB"];
