@@ -18,11 +18,13 @@ use anyhow::{Context, Result, bail};
 use crate::host;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
-/// With `norandmaps`, the emulator translates a program once, not for each process.
-pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet mitigations=off panic=-1 no_timer_check tsc=reliable cryptomgr.notests norandmaps init_on_alloc=0";
+/// With `norandmaps`, the emulator translates a program once, not for each process. The timer is periodic, as the emulator
+/// updates its pending interrupts without a lock at each exit of a nested guest: after a lost one-shot timer, a CPU halts for good.
+pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet mitigations=off panic=-1 no_timer_check tsc=reliable cryptomgr.notests \
+    norandmaps init_on_alloc=0 nohz=off highres=off";
 /// What the VM prints last.
 const ENDED: &str = "== ended with ";
-/// With nested guests, the emulated CPU sometimes halts for good. The watchdog then ends the emulator.
+/// Ends an emulator that hangs.
 const WATCHDOG: &str = "modprobe i6300esb && busybox watchdog -t 10 -T 120 /dev/watchdog";
 /// Space on a job's disk in addition to its files.
 const SPARE_BYTES: u64 = 16 << 20;

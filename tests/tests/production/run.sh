@@ -30,7 +30,7 @@ make_job_disk() {
 
 if [ -z "${STATE_KEY:-}" ]; then
     STATE_KEY=$(find "$IMAGE/key" "$PROGRAMS"/basalt{,d,-vmm,-image} "$packaging" "$here"/{run.sh,hosts.sh,debian-image.sh,vsock.c} \
-        -type f -exec cat {} + | cksum)
+        -type f -exec cat {} + | cksum)$KERNEL_ARGUMENTS
     if [ "$(cat "$state/key" 2>/dev/null)" != "$STATE_KEY" ]; then
         step "building the packages and the images of guests"
         rm -rf "$state"
