@@ -77,8 +77,11 @@ async fn a_refreshed_copy_keeps_its_own_addresses() {
     for (name, end) in [("a", 5), ("b", 6)] {
         client.done(client.post("/1.0/instances", instance(name, fixed(end))).await).await;
     }
+    client.done(client.post("/1.0/instances/a/snapshots", json!({"name": "s"})).await).await;
     let refresh = json!({"name": "b", "source": {"type": "copy", "source": "a", "refresh": true}});
     client.done(client.post("/1.0/instances", refresh).await).await;
+    assert_eq!(client.get(COPY).await.ok()["devices"], instance("b", fixed(6))["devices"]);
+    client.done(client.put(COPY, json!({"restore": "s"})).await).await;
     assert_eq!(client.get(COPY).await.ok()["devices"], instance("b", fixed(6))["devices"]);
     // As `lxc copy --refresh` and `incus copy --refresh` do in the end: the configuration of the source for the copy.
     let mut sent = client.get("/1.0/instances/a").await.ok();

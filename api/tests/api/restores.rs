@@ -282,6 +282,39 @@ async fn a_copy_says_which_volumes_it_shares() {
 }
 
 #[tokio::test]
+async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
+    const COPY: &str = "/1.0/instances/trial";
+    let world = database().await;
+    let client = world.client();
+    let copy = json!({"name": "trial", "source": {"type": "copy", "source": "db", "refresh": true}});
+    client.done(client.post(INSTANCES, copy.clone()).await).await;
+    client.post(VOLUMES, json!({"name": "own"})).await.ok();
+    let own = json!({"data": mount("own"), "logs": {"type": "none"}});
+    client.patch(COPY, json!({"devices": own})).await.ok();
+    let devices = async || client.get(COPY).await.ok()["devices"].clone();
+    let refresh = async || {
+        let answer = client.post(INSTANCES, copy.clone()).await;
+        let reported = warnings(&answer);
+        client.done(answer).await;
+        reported
+    };
+    let restore = async || client.done(client.put(COPY, json!({"restore": "s0"})).await).await;
+    assert!(refresh().await.contains("trial keeps its own device data"));
+    assert_eq!(devices().await, own);
+    // As the stock clients do after a refresh.
+    let sent = client.get("/1.0/instances/db").await.ok();
+    client.done(crate::volatile::put_back(client, &client.get(COPY).await, COPY, &sent).await).await;
+    assert_eq!(devices().await, own);
+    restore().await;
+    assert_eq!(devices().await, own);
+
+    client.done(client.put(COPY, json!({"profiles": ["default", "logging"]})).await).await;
+    restore().await;
+    assert_eq!(devices().await, json!({}));
+    assert!(refresh().await.contains("trial shares storage volume default/pgdata with db"));
+}
+
+#[tokio::test]
 async fn a_writable_host_path_is_never_shared_silently() {
     let world = with_target(1).await;
     let client = world.client();

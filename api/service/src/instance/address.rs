@@ -31,7 +31,7 @@ pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices
             let is_theirs = |sent: &&String| *sent != NONE && theirs.get(key) == Some(*sent) && own != Some(*sent);
             let Some(sent) = properties.get(key).filter(is_theirs) else { continue };
             let what = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
-            warnings.push(format!("devices.{name}.{key} {what}: {sent} belongs to the instance that was copied"));
+            warnings.push(format!("devices.{name}.{key} {what}: {sent} belongs to another instance or subnet"));
             match own {
                 Some(own) => properties.insert(key.to_owned(), own.clone()),
                 None => properties.remove(key),

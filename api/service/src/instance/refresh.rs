@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Instance, Kind, Origin, Spec};
+use basalt_model::keys::disk::SOURCE;
 use basalt_model::keys::instance::VOLATILE;
 use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Snapshot;
@@ -12,7 +13,7 @@ use basalt_types::instance::Post;
 use serde_json::Map;
 
 use super::rebuild::{begin, finish, reachable};
-use super::{copy, delete, refresh_config, stopped};
+use super::{copy, delete, refresh_config, shared_volumes, stopped};
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
@@ -106,7 +107,14 @@ fn configuration(
     given.retain(|key, _| body.config.contains_key(key) && VOLATILE.rest(key).is_none());
     let mut wanted = refresh_config::wanted(&call.view, target, new);
     wanted.config.extend(given);
-    let warnings = kept.into_iter().chain(refresh_config::lost(target, &wanted)).collect();
+    let theirs = call.view.expanded_devices(&source.project, &source.spec);
+    let is_asked = |device: &str| {
+        body.devices
+            .get(device)
+            .is_some_and(|asked| SOURCE.text(asked) != theirs.get(device).and_then(|own| SOURCE.text(own)))
+    };
+    let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, is_asked);
+    let warnings = kept.into_iter().chain(shared).chain(refresh_config::lost(target, &wanted)).collect();
     Ok((Some(wanted), warnings))
 }
 

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
+use basalt_model::instance::{Instance, Intent, Origin, Phase, Spec, StopMode};
 use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{Command, InstanceId, StateView};
+use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_port::clock;
 use serde_json::{Map, json};
 
 use super::adapt::{keep_root, lost_devices, lost_profiles, reported};
-use super::{delete, find_snapshot, volatile};
+use super::{address, delete, find_snapshot, shared_volumes, volatile};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
@@ -48,9 +48,8 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         }
     }
     spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
-    let warnings = detached(&call.view, instance, &spec);
-    let command = InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec: Box::new(spec), stop: KILL };
-    call.propose(Command::Instance(command)).await?;
+    let (command, warnings) = command(&call.view, instance, (&wanted, stateful), spec);
+    call.propose(command).await?;
     let new = New { ..call.instance_operation("Restoring snapshot", instance) };
     let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
     let asked = call.latest().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
@@ -77,6 +76,33 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         call.happened("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
         Ok(Map::new())
     })
+}
+
+/// Returns the command for a restore, and warnings. The snapshots of a copy have the disks and the fixed addresses of its
+/// source, so it keeps its own.
+fn command(
+    view: &StateView,
+    instance: &Instance,
+    (wanted, stateful): (&Snapshot, bool),
+    mut spec: Spec,
+) -> (Command, Vec<String>) {
+    let with = |spec: &Spec| {
+        Command::Instance(InstanceCommand::Restore {
+            id: instance.id,
+            snapshot: wanted.id,
+            spec: Box::new(spec.clone()),
+            stop: KILL,
+        })
+    };
+    let is_copied = matches!(instance.spec.origin, Origin::Copy(_));
+    let mut warnings = if is_copied { shared_volumes::keep_apart(view, instance, &mut spec) } else { Vec::new() };
+    // Only after a refusal, as addresses that the instance itself holds count as taken. Saved memory depends on them.
+    if !stateful && ClusterState::clone(view).apply(&with(&spec)).is_err() {
+        let taken = address::taken(view, &instance.project, &spec.devices);
+        warnings.extend(address::leave_out(&mut spec.devices, &taken, &instance.spec.devices));
+    }
+    warnings.extend(detached(view, instance, &spec));
+    (with(&spec), warnings)
 }
 
 /// Starts an instance, and waits until it runs.

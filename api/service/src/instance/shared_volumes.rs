@@ -1,4 +1,4 @@
-//! Storage volumes that a new instance would share with others. Two guests that both take a volume for their own, such as two
+//! Storage volumes that a new instance or a copy would share with others. Two guests that both take a volume for their own, such as two
 //! database servers, destroy its data.
 
 use std::collections::BTreeSet;
@@ -84,24 +84,84 @@ pub(crate) fn detach_taken(view: &StateView, instance: &mut Instance) -> Vec<Str
     left_out
 }
 
-/// Says which volumes and writable host paths a new instance shares with others. Nobody can change an ISO image.
-pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
-    let name = &instance.name;
-    let warning = |device: String, what: String, users: Option<String>| {
-        Some(format!(
-            "{name} shares {what} with {}. If they must not use the same data, replace device {device} before you start \
-             {name}",
-            users?
-        ))
-    };
+/// A disk whose data other instances have too.
+struct Shared {
+    device: String,
+    /// The volume or host path.
+    what: String,
+    users: String,
+}
+
+impl Shared {
+    fn warning(&self, Instance { name, .. }: &Instance) -> String {
+        let Shared { device, what, users } = self;
+        format!(
+            "{name} shares {what} with {users}. If they must not use the same data, replace device {device} before you start \
+             {name}"
+        )
+    }
+}
+
+/// Returns the volumes and writable host paths that an instance shares with others. Nobody can change an ISO image.
+fn shared(view: &StateView, instance: &Instance) -> Vec<Shared> {
     let writable = volumes(view, instance).into_iter().filter(|(_, found)| found.content != Content::Iso);
     let of_volumes = writable.filter_map(|(device, found)| {
-        warning(device, format!("storage volume {}/{}", found.pool, found.name), users(view, instance, found))
+        let what = format!("storage volume {}/{}", found.pool, found.name);
+        Some(Shared { device, what, users: users(view, instance, found)? })
     });
-    let of_paths = host_paths(view, instance)
-        .into_iter()
-        .filter_map(|(device, path)| warning(device, format!("host path {path}"), writers(view, instance, &path)));
-    of_volumes.chain(of_paths).take(WARNINGS).collect()
+    let of_paths = host_paths(view, instance).into_iter().filter_map(|(device, path)| {
+        Some(Shared { device, what: format!("host path {path}"), users: writers(view, instance, &path)? })
+    });
+    of_volumes.chain(of_paths).collect()
+}
+
+/// Says what a new instance shares with others.
+pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
+    shared(view, instance).iter().map(|one| one.warning(instance)).take(WARNINGS).collect()
+}
+
+/// Returns what an instance would share with `spec`, but does not share now.
+fn newly_shared(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<Shared> {
+    let (now, mut then) = (shared(view, instance), shared(view, &Instance { spec: spec.clone(), ..instance.clone() }));
+    then.retain(|new| !now.iter().any(|old| old.what == new.what));
+    then
+}
+
+/// Keeps the disks with which a copy has replaced shared ones, when it gets the `spec` of its source again. Devices that
+/// the user has `asked` for are exempt. Returns the warnings, also for what it begins to share.
+pub(crate) fn keep_own(
+    view: &StateView,
+    copy: &Instance,
+    spec: &mut Spec,
+    asked: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let mut present = view.expanded_devices(&copy.project, &copy.spec);
+    present.extend(copy.spec.devices.clone());
+    let mut warnings = Vec::new();
+    for one in newly_shared(view, copy, spec) {
+        let Shared { device, what, users } = &one;
+        warnings.push(match present.remove(device).filter(|_| !asked(device)) {
+            Some(own) => {
+                spec.devices.insert(device.clone(), own);
+                format!("{} keeps its own device {device}, as {what} is in use by {users}", copy.name)
+            }
+            None => one.warning(copy),
+        });
+    }
+    warnings.truncate(WARNINGS);
+    warnings
+}
+
+/// Like [`keep_own`], but the copy begins to share nothing: it may start before anybody has read a warning.
+pub(crate) fn keep_apart(view: &StateView, copy: &Instance, spec: &mut Spec) -> Vec<String> {
+    let all = newly_shared(view, copy, spec);
+    keep_own(view, copy, spec, |_| false);
+    for one in newly_shared(view, copy, spec) {
+        detach(view, &copy.project, spec, &one.device);
+    }
+    let warning =
+        |Shared { device, what, users }| format!("device {device} was not restored: {what} is in use by {users}");
+    all.into_iter().map(warning).collect()
 }
 
 /// Names the other instances of the project that write to a host path. Any member counts: it may be a network mount.

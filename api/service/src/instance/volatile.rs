@@ -58,8 +58,8 @@ pub fn tag(view: &StateView, instance: &Instance) -> String {
     format!("{edited}-{}", &etag::of(&own)[..8])
 }
 
-/// Removes the volatile keys that stay as they are from the configuration in a `PUT`, and fixed addresses of another
-/// instance from its devices. Returns a warning if that ignores a value.
+/// Removes the volatile keys that stay as they are from the configuration in a `PUT`, and fixed addresses and disks of
+/// another instance from its devices. Returns a warning if that ignores a value.
 ///
 /// # Errors
 /// Names a key that the client has changed.
@@ -86,11 +86,20 @@ pub(crate) fn leave_out(
     if is_own {
         given.entry(TEMPLATES.to_owned()).or_default();
     }
-    let theirs = source.map(|source| address::leave_out(devices, &source.spec.devices, &instance.spec.devices));
+    let theirs = source.map(|source| keep_devices(&call.view, (source, instance), devices));
     let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
     let ours = (!ignored.is_empty()).then(warning);
     let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
+}
+
+/// Keeps the addresses and the disks of a copy in the `devices` that were read from its source. Returns warnings.
+fn keep_devices(view: &StateView, (source, copy): (&Instance, &Instance), devices: &mut Devices) -> Vec<String> {
+    let mut spec = Spec { devices: std::mem::take(devices), ..copy.spec.clone() };
+    let mut warnings = address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices);
+    warnings.extend(super::shared_volumes::keep_own(view, copy, &mut spec, |_| false));
+    *devices = spec.devices;
+    warnings
 }
 
 /// Omits unchanged volatile keys from an update: the cluster keeps the instance's values, which its owner may have
