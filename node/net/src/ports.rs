@@ -10,9 +10,11 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use basalt_model::Mac;
 use basalt_model::device::Rates;
+use basalt_model::network::eui64;
 use basalt_runtime::CommandRunner;
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv6Net};
 
 use crate::state::State;
 use crate::table::{Table, chain, hooked};
@@ -144,13 +146,24 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
         }
     }
     if let Some(own) = &source.ipv6 {
-        rules.push("icmpv6 type nd-router-advert drop".to_owned());
+        rules.push("icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned());
+        rules.extend(foreign_link_local(mac));
         let all = joined(own);
         let comma = if own.is_empty() { "" } else { ", " };
         rules.push(format!("ip6 saddr != {{ ::, fe80::/10{comma}{all} }} {}drop", source.unrouted("ip6 saddr", false)));
         rules.push(format!("icmpv6 type nd-neighbor-advert jump nd_{name}"));
     }
     rules
+}
+
+/// Drops packets from link-local addresses that follow from other hardware addresses, and advertisements for them. The
+/// gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
+fn foreign_link_local(mac: HwAddr) -> [String; 2] {
+    const LINK: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
+    let own = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);
+    [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packets, at)| {
+        format!("{packets} @nh,{at},16 0xfe80 @nh,{},16 0xfffe @nh,{at},128 != 0x{own:032x} drop", at + 88)
+    })
 }
 
 /// The addresses that a guest may announce by neighbour advertisement. nft 1.0 has no name for that field.

@@ -159,6 +159,13 @@ fn guests_cannot_spoof_addresses() {
         assert!(try_out("busybox ping -6 -c 1 -W 1 fd83:7::99").is_err());
         assert!(try_out("busybox ping -6 -c 1 -W 5 fd83:7::11").is_ok());
 
+        // Its own link-local address, a random one, and one of the kind that its gateway has.
+        for (ip, passes) in [("fe80::216:3eff:fe00:1", true), ("fe80::77", true), ("fe80::216:3eff:fe00:9", false)] {
+            one.run(&format!("ip addr replace {ip}/64 dev eth0 nodad"));
+            let ping = format!("busybox ping -6 -c 1 -W {} {ip}%bas0", if passes { 5 } else { 1 });
+            assert_eq!(try_out(&ping).is_ok(), passes, "{ip}");
+            assert_eq!(out(&format!("ip neigh show {ip}")).contains("lladdr"), passes, "{ip}");
+        }
         for (routes, passes) in [(["10.83.7.0/26", "fd83:7::/121"], false), (["10.83.7.0/25", "fd83:7::/120"], true)] {
             let routes = routes.map(|route| route.parse().unwrap()).to_vec();
             filter(Source { routes, ..source(Some(ONE), true, true) }).await;

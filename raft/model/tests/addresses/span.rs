@@ -109,3 +109,14 @@ fn an_interface_can_go_without_an_address() {
     assert_eq!(address(&world, "a"), "");
     world.ok(span(&[("bridge.scope", "member")], &[]));
 }
+
+#[test]
+fn the_ipv6_address_that_follows_from_a_hardware_address_is_taken() {
+    let both = [("hwaddr", "00:16:3e:0a:0b:0c"), ("ipv6.address", "fd42:9::216:3eff:fe0a:b0c")];
+    for (first, second) in [(both[0], both[1]), (both[1], both[0])] {
+        let mut world = world();
+        world.ok(create(super::secret(nic(&[first]))));
+        world.taken(create(instance("a", nic(&[second]))));
+        world.ok(world.update("secret", nic(&both)));
+    }
+}

@@ -61,8 +61,8 @@ table! {
          them on the parent (routed).";
     PARENT: OptionalKey<NetworkName> = "parent", INTERFACE, "", "The member's bridge or interface for nictype.";
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
-        "Access control lists in addition to those of the network. On a bridge, the interface must have ipv4.address, \
-         and can use only its own addresses.", live, since(2);
+        "Access control lists in addition to those of the network. On a bridge, the interface can use only its own \
+         addresses, and needs ipv4.address unless the bridge spans the cluster.", live, since(2);
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: OptionalKey<&'static str> = "security.acls.default.egress.action",
         ACTION, "the network's", "Action for its unmatched outgoing traffic.", live, since(2);
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: OptionalKey<bool> = "security.acls.default.egress.logged",
@@ -72,10 +72,11 @@ table! {
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: OptionalKey<bool> = "security.acls.default.ingress.logged",
         BOOL, "the network's", "Whether it is logged.", live, since(2);
     SECURITY_IPV4_FILTERING: Key<bool> = "security.ipv4_filtering", BOOL, "false",
-        "Drop packets whose source is not ipv4.address, which must be set, or not the interface's hardware \
-         address; bridges only.", live, since(2);
+        "Drop packets whose source is not the interface's IPv4 address or hardware address; bridges only. Needs \
+         ipv4.address unless the bridge spans the cluster.", live, since(2);
     SECURITY_IPV6_FILTERING: Key<bool> = "security.ipv6_filtering", BOOL, "false",
-        "The same for IPv6. Link-local addresses and those derived from the hardware address are allowed too.", live,
+        "The same for IPv6. Addresses derived from its hardware address are allowed too, and link-local ones unless \
+         they are derived from another.", live,
         since(2);
     SECURITY_MAC_FILTERING: OptionalKey<bool> = "security.mac_filtering", BOOL, "true on type ovn",
         "Drop packets with a spoofed hardware address; on networks of type ovn, also those with a spoofed IP \

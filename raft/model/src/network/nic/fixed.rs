@@ -14,8 +14,8 @@ use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
 use crate::keys::{bridge, nic};
-use crate::level::LEVEL_9;
-use crate::network::{Network, NetworkKind};
+use crate::level::{LEVEL_9, LEVEL_10};
+use crate::network::{Network, NetworkKind, eui64};
 use crate::profile::Profile;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, Mac, NetworkKey, ProjectName, Rejected};
@@ -57,6 +57,21 @@ impl<'a> Interface<'a> {
 
     fn has(&self, address: Address) -> bool {
         self.addresses().any(|own| own == address)
+    }
+
+    /// Returns the IPv6 address that follows from a hardware address on a bridge, or the reverse. An interface that has
+    /// the hardware address uses both.
+    fn counterpart(&self, address: Address) -> Option<Address> {
+        let subnet = self.network.subnet6().filter(|_| self.network.kind == NetworkKind::Bridge)?;
+        match address {
+            Address::Mac(mac) => Some(Address::Ip(eui64(subnet, mac)?.into())),
+            Address::Ip(IpAddr::V6(ip)) => {
+                let [.., a, b, c, _, _, d, e, f] = ip.octets();
+                let mac = Mac([a ^ 2, b, c, d, e, f]);
+                (eui64(subnet, mac) == Some(ip)).then_some(Address::Mac(mac))
+            }
+            Address::Ip(IpAddr::V4(_)) => None,
+        }
     }
 
     /// Checks that the bridge can assign the address. A bridge without a subnet assigns none; there, addresses only
@@ -111,7 +126,9 @@ pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
             }
             let twice = holders.get(&(network.id(), address)).is_some_and(|holders| *holders > 1);
             let profiles = profiles.get_or_insert_with(|| in_profiles(after));
-            if twice || has_other(after, profiles, instance, network, address) {
+            let counterpart = interface.counterpart(address).filter(|_| after.feature_level >= LEVEL_10);
+            let mut both = counterpart.into_iter().chain([address]);
+            if twice || both.any(|address| has_other(after, profiles, instance, network, address)) {
                 let why = format!("devices.{device}: another interface on network {} has {address}", network.name);
                 return Err(Rejected::Taken(why));
             }
