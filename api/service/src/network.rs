@@ -299,6 +299,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     call.happened_in("network-updated", path(&present.id()), &present.project);
     let late = call.networks_changed(changed, updated.version).await?;
     let moved = subnet::left_behind(call, present).into_iter().chain(span::renumbered(call, &leased));
+    let moved = moved.chain(subnet::not_followed(call, present));
     outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(moved).chain(ignored))
 }
 

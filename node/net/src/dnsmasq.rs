@@ -31,6 +31,7 @@ use process::Daemon;
 
 const HOSTS: &str = "hosts";
 const NAMES: &str = "names";
+const OPTIONS: &str = "options";
 /// Names of the guests of all hosts, and those of them that dnsmasq has loaded.
 const ALL_NAMES: &str = "names.all";
 const ALL_LOADED: &str = "names.loaded";
@@ -56,8 +57,11 @@ pub(crate) async fn ensure(
     let hosts = Hosts::new(spec, &leases(state)?);
     state.write(HOSTS, &hosts.leases)?;
     state.write(NAMES, &hosts.names)?;
-    if spec.span.is_some() && !state.path(ALL_NAMES).exists() {
-        state.write(ALL_NAMES, "")?;
+    if spec.span.is_some() {
+        state.write(OPTIONS, &hosts::options(spec))?;
+        if !state.path(ALL_NAMES).exists() {
+            state.write(ALL_NAMES, "")?;
+        }
     }
     let user = user(&state.path(HOSTS));
     let start = || -> Result<(Vec<String>, String), Error> {
@@ -181,7 +185,8 @@ pub(crate) fn leases(state: &State) -> Result<Vec<lease::Lease>, Error> {
 /// `lines` is the file with the lines of the user.
 fn files(state: &State, lines: Option<&str>) -> Files {
     let (pid, leases, hosts, names) = (state.path(PID), state.path(LEASES), state.path(HOSTS), state.path(NAMES));
-    Files { pid, leases, hosts, names, all_names: state.path(ALL_NAMES), lines: lines.map(|file| state.path(file)) }
+    let (all_names, options) = (state.path(ALL_NAMES), state.path(OPTIONS));
+    Files { pid, leases, hosts, names, all_names, options, lines: lines.map(|file| state.path(file)) }
 }
 
 async fn find(state: &State, bridge: &IfName) -> Result<Vec<Daemon>, Error> {

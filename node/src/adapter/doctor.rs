@@ -41,7 +41,7 @@ impl NodeDoctor {
         };
         let finding = |(network, why): (NetworkName, String)| {
             let (check, remedy) = if why.contains("the firewall table") {
-                ("firewall", "run these commands on the member: see firewall.md")
+                ("firewall", "change this on the member: see firewall.md")
             } else {
                 ("networks", "change this on the member: see networks.md")
             };

@@ -15,8 +15,9 @@ type Row = (&'static str, fn(&Testbed));
 fn the_default_network_spans_the_cluster() {
     require!(facility::containers());
     let bed = cluster(3, "dir");
-    let rows: [Row; 7] = [
+    let rows: [Row; 8] = [
         ("names, addresses, large packets and NAT", connects),
+        ("names in a project, and with a second interface", names),
         ("only members reach the tunnel", only_members_reach_the_tunnel),
         ("ACLs and filters without fixed addresses", filters),
         ("moves", follows_moves),
@@ -95,6 +96,25 @@ fn connects(bed: &Testbed) {
     exec(&bed.nodes[0], "b", "dd if=/dev/zero of=/var/www/large bs=1000 count=1000 2>/dev/null");
     assert_eq!(exec(&bed.nodes[0], "a", "wget -qO- http://b/large | wc -c"), "1000000");
     on(&bed.nodes[1], &format!("busybox ping -c 1 -W 5 {}", address(&api, "b")));
+}
+
+fn names(bed: &Testbed) {
+    let first = &bed.nodes[0];
+    let a = address(&first.api(), "a");
+    run(bed, "config device add a data nic network=basaltbr0 name=eth1");
+    run(bed, "project create blue -c features.profiles=false -c features.images=false");
+    run(bed, "create busybox b --project blue");
+    run(bed, &format!("launch busybox tenant --project blue --target {}", first.name));
+    let resolves = |name: &str, ip: &str| {
+        let ping = first.basalt_raw(&["exec", "tenant", "--project=blue", "--", "ping", "-4c1", "-W1", name]).unwrap();
+        String::from_utf8_lossy(&ping.stdout).contains(&format!("({ip})"))
+    };
+    let other = address(&first.api(), "b");
+    let own = leases(bed, "b").into_iter().find(|ip| *ip != other && ip.contains('.')).unwrap();
+    soon("a short name is in the tenant's project", || resolves("b", &own));
+    assert!(resolves("a.basalt", &a));
+    run(bed, "delete --force b tenant --project blue");
+    run(bed, "config device remove a data");
 }
 
 /// Counts the datagrams that get past the rules of the second member.
@@ -219,6 +239,8 @@ fn converts(bed: &Testbed) {
 
     run(bed, "network set basaltbr0 bridge.scope=cluster");
     assert_eq!(leases(bed, "a")[0], a);
+    let changed = first.basalt_raw(&["network", "set", "basaltbr0", "bridge.mtu=1400"]).unwrap();
+    assert!(String::from_utf8_lossy(&changed.stderr).contains("MTU until they restart: a, b, c, d"), "{changed:?}");
     // dnsmasq chose the address of d, and may have taken that of a guest on another member.
     if ["a", "c"].iter().all(|name| address(&api, name) != d) {
         assert_eq!(leases(bed, "d")[0], d);
@@ -227,7 +249,12 @@ fn converts(bed: &Testbed) {
 }
 
 fn survives_a_member(bed: &Testbed) {
-    bed.nodes[2].lose_power().unwrap();
+    let third = &bed.nodes[2];
+    // As when the host restarts its network and its firewall.
+    on(third, "ip -4 address flush dev eth0; nft flush ruleset");
+    soon("the tunnel has its rules again", || on(third, "nft list tables").contains("basalt_vx"));
+    on(third, "ip link show bsx1");
+    third.lose_power().unwrap();
     reaches(bed, "b", "a");
     soon("NAT works", || pings(bed, "a", &bed.fabric.gateway().to_string()));
     wait::until("a restarts", TIMEOUT, || bed.nodes[0].api().act("a", "restart", true).map(Some)).unwrap();

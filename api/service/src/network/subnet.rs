@@ -47,6 +47,30 @@ pub(crate) fn left_behind(call: &Call, before: &Network) -> Option<String> {
     Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP assigns them different ones"))
 }
 
+/// Returns a warning if running instances do not follow a change of their bridge.
+pub(crate) fn not_followed(call: &Call, before: &Network) -> Option<String> {
+    const NAMED: usize = 10;
+    let view = call.latest();
+    let now = view.networks.get(&before.id()).filter(|now| now.kind == NetworkKind::Bridge)?;
+    let mtu = bridge::BRIDGE_MTU.name();
+    let what = match () {
+        () if before.subnet4().is_some() && now.subnet4() != before.subnet4() => "addresses",
+        () if now.text(mtu) != before.text(mtu) => "MTU",
+        () => return None,
+    };
+    let running = view.instances.values().filter(|one| one.runs() && call.who.sees(&one.project));
+    let users = running.filter(|one| {
+        let devices = view.parsed_devices(&one.project, &one.spec);
+        devices.iter().filter_map(|(_, device)| view.network_on(&one.project, device.nic()?)).any(|on| on.is(now))
+    });
+    let mut names: Vec<String> = users.map(|one| one.name.to_string()).collect();
+    names.sort();
+    let more = if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
+    names.truncate(NAMED);
+    (!names.is_empty())
+        .then(|| format!("running instances keep their {what} until they restart: {}{more}", names.join(", ")))
+}
+
 /// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
 /// a bridge on a host without IPv6, and one that should have no IPv4; a logical network also gets an uplink. An
 /// existing network that is set to `auto` again keeps its addresses.

@@ -19,6 +19,7 @@ pub(super) struct Files {
     pub(super) hosts: PathBuf,
     pub(super) names: PathBuf,
     pub(super) all_names: PathBuf,
+    pub(super) options: PathBuf,
     /// Lines of the user.
     pub(super) lines: Option<PathBuf>,
 }
@@ -86,6 +87,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
             "--quiet-dhcp6".to_owned(),
             "--quiet-ra".to_owned(),
         ]);
+        args.extend(spec.span.as_ref().map(|_| format!("--dhcp-optsfile={}", files.options.display())));
         if !spec.dns_client_names {
             // Only we name clients: otherwise one could take over the name of another.
             args.push("--dhcp-ignore-names".to_owned());
@@ -196,7 +198,7 @@ mod tests {
         let file = |name: &str| PathBuf::from("/s").join(name);
         let (pid, leases, hosts, names) = (file("pid"), file("leases"), file("hosts"), file("names"));
         let lines = (!spec.dnsmasq.is_empty()).then(|| file("lines"));
-        let files = Files { pid, leases, hosts, names, all_names: file("all"), lines };
+        let files = Files { pid, leases, hosts, names, all_names: file("all"), options: file("options"), lines };
         args(spec, &files, "dnsmasq").join("\n")
     }
 

@@ -39,11 +39,19 @@ pub(super) struct Memory {
     problems: Mutex<BTreeMap<IfName, String>>,
     /// The last address of each member: an outage of DNS must not take the tunnel down.
     addresses: Mutex<BTreeMap<String, IpAddr>>,
+    /// This host's own address, once a link has had it. It is gone for a moment when the host restarts its network.
+    own: Mutex<Option<IpAddr>>,
 }
 
 impl Memory {
     pub(super) fn problems(&self) -> BTreeMap<IfName, String> {
         locked(&self.problems).clone()
+    }
+
+    fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
+        let mut own = locked(&self.own);
+        *own = holder(links, ip).map(|_| ip).or(*own);
+        *own == Some(ip)
     }
 
     async fn resolve(&self, member: &str) -> Option<IpAddr> {
@@ -163,7 +171,7 @@ impl Host {
         let mut local = None;
         if let Some(peer) = found.iter().flatten().next().copied() {
             let own = self.spans.resolve(&span.own).await;
-            local = match own.filter(|ip| !ip.is_loopback() && holder(links, *ip).is_some()) {
+            local = match own.filter(|ip| !ip.is_loopback() && self.spans.is_own(*ip, links)) {
                 Some(own) => Some(own),
                 // Debian resolves a host's own name to a loopback address.
                 None => source_towards(peer).await,

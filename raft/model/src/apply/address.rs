@@ -12,6 +12,7 @@ use super::{Outcome, invalid, not_found};
 use crate::command::Allocation;
 use crate::instance::Instance;
 use crate::keys::nic;
+use crate::level::LEVEL_10;
 use crate::network::nic::fixed;
 use crate::network::port::{self, Port};
 use crate::network::{NicAddress, check, subnet};
@@ -36,7 +37,11 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
         let address = settled(port);
         for ip in address.addresses() {
             let field = field(port, ip);
-            free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
+            // An address may pass from one device of the instance to another, as when a device is renamed.
+            let holder = state.address_holders.get(&(address.network.clone(), ip));
+            if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
+                free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
+            }
             let twice =
                 kept.iter().find(|(_, other)| other.network == address.network && other.addresses().any(|o| o == ip));
             if let Some(((_, device), _)) = twice {

@@ -5,9 +5,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::subnet::{usable4, usable6};
 use super::{Network, NetworkKind, NicAddress, eui64};
-use crate::device::{self, Device, Filter, Logical, Rates};
+use crate::device::{self, Device, Filter, Logical, Nic, Rates};
 use crate::instance::{Devices, Instance, Intent};
 use crate::keys::bridge;
+use crate::keys::instance::inside_name;
 use crate::{ClusterState, Mac, ProfileName, ProjectName};
 
 /// An instance interface on such a network.
@@ -15,6 +16,8 @@ use crate::{ClusterState, Mac, ProfileName, ProjectName};
 pub struct Port<'a> {
     pub instance: &'a Instance,
     pub device: String,
+    /// See [`is_primary`].
+    pub is_primary: bool,
     pub network: &'a Network,
     /// `None` until one is generated.
     pub mac: Option<Mac>,
@@ -40,6 +43,12 @@ impl Port<'_> {
         let is_derived = self.network.spans() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
         (ipv4, ipv6.or_else(|| eui64(self.network.subnet6().filter(|_| is_derived)?, self.mac?)))
     }
+}
+
+/// Whether a device is the guest's `eth0`, the only interface that most images configure.
+pub fn is_primary(instance: &Instance, device: &str, nic: &Nic) -> bool {
+    let name = nic.name.as_ref().or_else(|| instance.spec.config.get(&inside_name(device)));
+    name.map_or(device, String::as_str) == "eth0"
 }
 
 /// Selects networks.
@@ -123,6 +132,7 @@ fn port<'a>(
     Some(Port {
         instance,
         device: name.to_owned(),
+        is_primary: is_primary(instance, name, nic),
         network,
         mac: instance.spec.mac(name, nic.mac),
         fixed: (nic.ipv4.filter(fits4), nic.ipv6.filter(fits6)),

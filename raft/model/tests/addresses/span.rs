@@ -120,3 +120,13 @@ fn the_ipv6_address_that_follows_from_a_hardware_address_is_taken() {
         world.ok(world.update("secret", nic(&both)));
     }
 }
+
+#[test]
+fn a_renamed_device_keeps_its_fixed_address() {
+    let mut world = world();
+    world.ok(span(&[], &[]));
+    let fixed = nic(&[("ipv4.address", "10.9.0.60")]);
+    world.ok(create(instance("a", [("lan".to_owned(), fixed["eth0"].clone())].into())));
+    world.ok(world.update("a", fixed));
+    assert_eq!(address(&world, "a"), "10.9.0.60");
+}

@@ -148,7 +148,12 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
     let mut names = names::Names::default();
     let mut leases = Vec::new();
     for instance in names::by_age(view, me) {
-        for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
+        let mut devices = view.parsed_devices(&instance.project, &instance.spec);
+        if network.spans() {
+            devices
+                .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
+        }
+        for (name, device) in devices {
             // What it sends in a VLAN of its own does not reach the bridge's DHCP server.
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
             let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));

@@ -33,7 +33,7 @@ pub(in crate::network::bridges) fn of_cluster(network: &Network, mut ports: Vec<
     if bridge::DNS_MODE.of(&network.config) == "none" {
         return Vec::new();
     }
-    ports.sort_by_key(|port| (port.instance.created_at, port.instance.id));
+    ports.sort_by_key(|port| (port.instance.created_at, port.instance.id, !port.is_primary));
     let (mut names, mut found) = (Names::default(), Vec::new());
     for port in ports {
         let Some(name) = names.take(port.instance) else { continue };
