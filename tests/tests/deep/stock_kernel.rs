@@ -1,5 +1,7 @@
 //! What needs Debian's kernel. A test of the parent module runs this in an emulated host.
 
+#![allow(clippy::unwrap_used)] // fails by panicking
+
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{host, image};
 
