@@ -159,6 +159,9 @@ fn names(call: &HttpCall, instances: &[&Instance], filter: &Filter, live: &Live)
     instances.iter().filter(|i| takes(i)).map(|i| url(i)).collect()
 }
 
+/// A member without samples may have failed, and is not shown as offline at once.
+const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.instance(&name)?;
     // The ETag is a hash of the secrets too, and would let a viewer test guesses.
@@ -169,12 +172,12 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let mut all = if elsewhere.is_some() { telemetry.live().await } else { telemetry.here() };
     let mut live = all.remove(&instance.id);
     // A container that has just started has not been sampled yet.
-    let is_unmeasured = instance.spec.kind == Kind::Container && live.as_ref().is_some_and(|live| live.processes == 0);
-    if is_unmeasured && call.recursion() > 0 {
+    let is_unmeasured = live.as_ref().map_or(instance.runs(), |live| live.processes == 0);
+    if is_unmeasured && instance.spec.kind == Kind::Container && call.recursion() > 0 {
         if elsewhere.is_none() {
             live = telemetry.measure(instance.id).await.or(live);
         } else if let Some(owner) = elsewhere.filter(|owner| call.view.online(*owner) && !call.who.from_member)
-            && let Ok(response) = call.forward(owner).await
+            && let Ok(Ok(response)) = tokio::time::timeout(SAMPLE_TIMEOUT, call.forward(owner)).await
             && response.status().is_success()
         {
             return Ok(response);
