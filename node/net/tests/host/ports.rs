@@ -37,7 +37,7 @@ fn port(of: &str) -> PortRules {
     PortRules { name: name(of), rates: Rates::default(), source: None, isolated: false, unbridged: None }
 }
 
-/// Throughput from one guest to the other in bits per second, over three seconds; the burst is at most a third of it.
+/// Throughput from one guest to the other in bits per second, over three seconds or 64 MiB; the burst is at most a third of it.
 fn speed(from: &Guest, to: &Guest) -> u64 {
     let address = SocketAddr::from(([10, 83, 7, 12], 5001));
     let listener = to.inside(move || TcpListener::bind(address).unwrap());
@@ -52,9 +52,10 @@ fn speed(from: &Guest, to: &Guest) -> u64 {
     let mut stream = from.inside(move || TcpStream::connect(address).unwrap());
     stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
     let (begun, block) = (Instant::now(), vec![0; 1 << 14]);
-    while begun.elapsed() < Duration::from_secs(3) {
+    let mut sent = 0;
+    while begun.elapsed() < Duration::from_secs(3) && sent < 64 << 20 {
         // A write that times out means that the limit applies.
-        let _ = stream.write(&block);
+        sent += stream.write(&block).unwrap_or(0);
     }
     let took = begun.elapsed();
     // Data still in the queue does not count: a reset drops it.
