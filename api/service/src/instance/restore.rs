@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Instance, Intent, Origin, Phase, Spec, StopMode};
+use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
 use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
@@ -78,8 +78,8 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     })
 }
 
-/// Returns the command for a restore, and warnings. The snapshots of a copy have the disks and the fixed addresses of its
-/// source, so it keeps its own.
+/// Returns the command for a restore, and warnings. A copied snapshot has the disks and the fixed addresses of another
+/// instance, so this one keeps its own.
 fn command(
     view: &StateView,
     instance: &Instance,
@@ -94,7 +94,7 @@ fn command(
             stop: KILL,
         })
     };
-    let is_copied = matches!(instance.spec.origin, Origin::Copy(_));
+    let is_copied = keys::VOLATILE_UUID.text(&wanted.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config);
     let mut warnings = if is_copied { shared_volumes::keep_apart(view, instance, &mut spec) } else { Vec::new() };
     // Only after a refusal, as addresses that the instance itself holds count as taken. Saved memory depends on them.
     if !stateful && ClusterState::clone(view).apply(&with(&spec)).is_err() {
