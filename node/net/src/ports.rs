@@ -48,6 +48,8 @@ pub struct Source {
     pub ipv6: Option<Vec<Ipv6Addr>>,
     /// Subnets that are routed to the guest, which it may use too.
     pub routes: Vec<IpNet>,
+    /// Whether it may answer DHCP requests, with which it could become the router of other guests.
+    pub serves_dhcp: bool,
 }
 
 impl Source {
@@ -131,6 +133,7 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
     if source.ipv4.is_some() || source.ipv6.is_some() {
         // A VLAN tag would hide the addresses from the rules below.
         rules.push("ether type { 8021q, 8021ad } drop".to_owned());
+        rules.extend((!source.serves_dhcp).then(|| "udp dport { 68, 546 } drop".to_owned()));
     }
     if let Some(own) = &source.ipv4 {
         let all = joined(own.iter().chain([&Ipv4Addr::UNSPECIFIED]));
@@ -147,6 +150,8 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
     }
     if let Some(own) = &source.ipv6 {
         rules.push("icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned());
+        // An extension header would move the fields that are matched by their offsets.
+        rules.push("icmpv6 type nd-neighbor-advert @nh,48,8 != 58 drop".to_owned());
         rules.extend(foreign_link_local(mac));
         let all = joined(own);
         let comma = if own.is_empty() { "" } else { ", " };
@@ -243,6 +248,7 @@ mod tests {
             ipv4: Some(vec!["10.0.0.9".parse().unwrap()]),
             ipv6: Some(vec!["fd42::9".parse().unwrap()]),
             routes: Vec::new(),
+            serves_dhcp: true,
         };
         let ports = [PortRules { source: Some(source), isolated: true, ..port("v0") }, port("v1")];
         let all = chains(&ports).join("");
@@ -261,7 +267,7 @@ mod tests {
 
     #[test]
     fn everything_is_dropped_without_a_hardware_address() {
-        let source = Source { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new() };
+        let source = Source { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new(), serves_dhcp: true };
         let all = chains(&[PortRules { source: Some(source), ..port("v0") }]).join("");
         assert!(all.contains("\tchain from_v0 {\n\t\tdrop\n\t}\n") && !all.contains("nd_v0"), "{all}");
     }

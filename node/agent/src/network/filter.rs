@@ -41,7 +41,7 @@ fn place<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic
 fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
     let Nic { filter, logical, .. } = device;
     let rates = state.enforced_rates(&instance.project, device.rates);
-    let Place { mac, own: (ipv4, ipv6), .. } = place(state, instance, name, device)?;
+    let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
     let guarded = logical.is_guarded();
     let filtered = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || guarded;
     let source = filtered.then(|| Source {
@@ -49,6 +49,7 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
         ipv4: (filter.ipv4 || guarded).then_some(ipv4),
         ipv6: (filter.ipv6 || guarded).then_some(ipv6),
         routes: logical.routes.clone(),
+        serves_dhcp: !network.is_some_and(Network::spans),
     });
     let unbridged = match device.parent {
         Parent::PointToPoint => Some(Unbridged::PointToPoint),

@@ -139,6 +139,7 @@ fn guests_cannot_spoof_addresses() {
             ipv4: v4.then(|| vec!["10.83.7.11".parse().unwrap()]),
             ipv6: v6.then(|| vec!["fd83:7::11".parse().unwrap()]),
             routes: Vec::new(),
+            serves_dhcp: true,
         };
         let filter = async |source| {
             host.ensure_ports(&[PortRules { source: Some(source), ..port("v1") }]).await.unwrap();
@@ -177,6 +178,41 @@ fn guests_cannot_spoof_addresses() {
         assert!(!pings("10.83.7.11", two4), "a guest without a known hardware address cannot send");
         host.ensure_ports(&[]).await.unwrap();
         assert!(pings("10.83.7.99", two4));
+    });
+}
+
+#[test]
+fn a_filtered_guest_cannot_attract_the_traffic_of_others() {
+    /// Advertises the address of the other guest, behind a header with harmless values at the usual offsets.
+    const ADVERTISE: &str = "import socket as s
+mac = bytes.fromhex('00163e000001')
+out = s.socket(s.AF_INET6, s.SOCK_RAW, s.IPPROTO_ICMPV6)
+out.setsockopt(s.IPPROTO_IPV6, s.IPV6_UNICAST_HOPS, 255)
+out.setsockopt(s.IPPROTO_IPV6, s.IPV6_DSTOPTS, bytes([0, 3, 30, 28, 0, 0, 0, 0, 254, 128] + [0] * 16) + mac)
+out.sendto(bytes([136, 0, 0, 0, 32, 0, 0, 0]) + s.inet_pton(s.AF_INET6, 'fd83:7::12') + bytes([2, 1]) + mac, ('fd83:7::1', 0))";
+    in_namespace(async || {
+        let (bed, script) = (TestBed::new(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&script, ADVERTISE).unwrap();
+        let (host, one, two) = pair(&bed).await;
+        let client = two.inside(|| UdpSocket::bind("0.0.0.0:68").unwrap());
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let server = one.inside(|| UdpSocket::bind("0.0.0.0:67").unwrap());
+        let (ipv4, ipv6) = (Some(vec!["10.83.7.11".parse().unwrap()]), Some(vec!["fd83:7::11".parse().unwrap()]));
+        let filter = Source { mac: Some(ONE), ipv4, ipv6, routes: Vec::new(), serves_dhcp: false };
+        out("busybox ping -c 1 -W 10 fd83:7::12");
+        for source in [Some(filter), None] {
+            let passes = source.is_none();
+            host.ensure_ports(&[PortRules { source, ..port("v1") }]).await.unwrap();
+            server.send_to(&[u8::from(passes)], "10.83.7.12:68").unwrap();
+            one.run(&format!("python3 {}", script.path().display()));
+            // These follow the packets above.
+            one.run("busybox ping -c 1 -W 10 10.83.7.12");
+            one.run("busybox ping -c 1 -W 10 fd83:7::1");
+            assert_eq!(out("ip neigh show fd83:7::12").contains(&ONE.to_string()), passes);
+        }
+        let mut first = [0];
+        client.recv(&mut first).unwrap();
+        assert_eq!(first, [1], "only the DHCP reply without a filter arrives");
     });
 }
 
