@@ -55,12 +55,20 @@ fn vms_take_hardware_in_a_vm() {
     hardware("passthrough").unwrap();
 }
 
-/// Hot-plug, saved memory, CPU baselines and Hyper-V enlightenments.
+/// Hot-plug and saved memory.
 #[test]
 #[ignore = "make deep"]
 fn vms_run_on_kvm_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     hardware("processors").unwrap();
+}
+
+/// CPU baselines and Hyper-V enlightenments. In one run with the test above, the emulated host hangs for an unknown reason.
+#[test]
+#[ignore = "make deep"]
+fn vms_get_cpu_models_in_a_vm() {
+    require!(facility::emulation().or_else(facility::machines));
+    hardware("models").unwrap();
 }
 
 /// The tests of the module `monitor`, also where this host has no KVM.

@@ -120,10 +120,14 @@ processors() {
     [ "$(memory v1 Rss)" -lt 900 ]
     grep -q '\[never\]' /sys/kernel/mm/transparent_hugepage/enabled || [ "$(memory v1 AnonHugePages)" -gt 0 ]
 
-    step "it has the CPU that QEMU reports, within the baseline of its member's group"
+    step "it has the CPU that QEMU reports"
     started_with v1 ,enforce,
     guest 'grep -qw cx16 /proc/cpuinfo && grep -qw popcnt /proc/cpuinfo'
-    basalt stop --force v1
+}
+
+models() {
+    step "its CPU is within the baseline of its member's group"
+    basalt config set v1 migration.stateful=true
     cpu=instances.vm.cpu.x86_64
     basalt query -X POST -d "{\"name\": \"old\", \"members\": [\"node\"], \"config\": {\"$cpu.baseline\": \"none\"}}" /1.0/cluster/groups
     refused "the CPU of cluster group old" basalt start v1
