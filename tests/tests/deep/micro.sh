@@ -147,18 +147,19 @@ memory() {
 
 fork() {
     step "ten copies of the snapshot"
+    local templates=/run/incus_agent/files/hostname.tpl.out
     local n identity='echo $(cat /run/note) $(hostname) $(cat /etc/machine-id /sys/class/net/enp5s0/address)'
     identity+=' $(head -c 16 /dev/urandom | md5sum | cut -c -32) $(ip -o -4 addr show enp5s0 | awk "{ print \$4 }")'
     for n in $(seq 10); do
         incus copy v1/warm "f$n"
         incus start "f$n"
         soon is_online "f$n"
-        inside "f$n" "dmesg | grep -q 'crng reseeded due to virtual machine fork' && $identity" | tee -a identities
+        inside "f$n" "dmesg | grep -q 'crng reseeded due to virtual machine fork' && test ! -e $templates && $identity" | tee -a identities
         grep -q "^warm f$n .* $(incus config get "f$n" volatile.eth0.hwaddr) " identities
         # Here, even an idle guest takes much of the processor.
         incus pause "f$n"
     done
-    inside v1 "$identity" >>identities
+    inside v1 "test -e $templates && $identity" >>identities
     for n in 2 3 4 5 6; do same "$(cut -d ' ' -f $n identities | sort -u | wc -l)" 11; done
     # They have one file in common, and each has only its own changes.
     same "$(for n in $(seq 10); do awk '/memfd:saved/ { print $5; exit }' "/proc/$(monitor "f$n")/maps"; done | uniq -c | xargs | cut -d ' ' -f 1)" 10

@@ -7,6 +7,8 @@ echo "$3" >/dev/urandom
 for file in /run/machine-id /etc/machine-id /var/lib/dbus/machine-id; do
     [ ! -f $file ] || [ "$(cat $file)" = "$id" ] || echo "$id" >$file || failed=1
 done
+# If the agent restarted, it would apply these templates of the source again, including its host name.
+rm -rf /run/incus_agent/files /run/lxd_agent/files
 read -r old </proc/sys/kernel/hostname
 [ ! -f /etc/hosts ] || sed -i "s/^\(127\.0\.1\.1[[:space:]]*\)$old\$/\1$name/" /etc/hosts
 [ ! -f /etc/hostname ] || echo "$name" >/etc/hostname || failed=1
