@@ -18,8 +18,8 @@ use anyhow::{Context, Result, bail};
 use crate::host;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
-/// With `norandmaps`, the emulator translates a program once, not for each process. The timer is periodic, as the emulator
-/// updates its pending interrupts without a lock at each exit of a nested guest: after a lost one-shot timer, a CPU halts for good.
+/// With `norandmaps`, the emulator translates a program once, not for each process. The timer is periodic as a precaution:
+/// the emulator can lose an interrupt at the exit of a nested guest, and a one-shot timer would never fire again.
 pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet mitigations=off panic=-1 no_timer_check tsc=reliable cryptomgr.notests \
     norandmaps init_on_alloc=0 nohz=off highres=off";
 /// What the VM prints last.

@@ -3,6 +3,8 @@
 //!
 //! Only what a command changes is checked, as in [`super::fixed`].
 
+use std::cell::LazyCell;
+
 use ipnet::IpNet;
 
 use super::{Properties, ROUTE_KEYS};
@@ -34,7 +36,8 @@ impl ClusterState {
     pub fn can_route(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
         let device = device::parse(properties).ok();
         let routes = device.as_ref().and_then(|device| Some(of(self, project, "", device.nic()?))).unwrap_or_default();
-        routes.iter().filter(|route| route.key() == key).all(|route| route.check(self, &claimed(self, None)).is_ok())
+        let claimed = LazyCell::new(|| claimed(self, None));
+        routes.iter().filter(|route| route.key() == key).all(|route| route.check(self, &claimed).is_ok())
     }
 }
 
