@@ -139,6 +139,29 @@ fn instances(pair: &Pair, mode: &str) {
     assert_eq!(read(&pair.there(&format!("containers/{back}/rootfs/{LETTER}"))), "one");
 }
 
+/// A copy that `--refresh` has created has the identity of its source, unless it has another name. After each refresh,
+/// the client sends the devices of the source once more.
+fn refreshed_copies_keep_their_own_disks(pair: &Pair) {
+    let run = |line: &str| pair.cli.line(&line.split(' ').collect::<Vec<_>>());
+    run("init other:busybox other:db");
+    run("init --empty basalt:production");
+    for (remote, instance) in [("other", "db"), ("basalt", "production")] {
+        run(&format!("storage volume create {remote}:default data"));
+        run(&format!("config device add {remote}:{instance} data disk pool=default source=data path=/srv"));
+    }
+    for name in ["db", "renamed"] {
+        let refresh = format!("copy other:db basalt:{name} --refresh");
+        run(&refresh);
+        run(&format!("storage volume create basalt:default {name}"));
+        run(&format!("config device set basalt:{name} data source={name}"));
+        run(&format!("config set other:db user.copy={name}"));
+        run(&refresh);
+        assert_eq!(run(&format!("config get basalt:{name} user.copy")), name);
+        assert_eq!(run(&format!("config device get basalt:{name} data source")), name);
+        run(&format!("delete basalt:{name}"));
+    }
+}
+
 fn volumes(pair: &Pair, mode: &str) {
     fn words(line: &str) -> Vec<&str> {
         ["storage", "volume"].into_iter().chain(line.split(' ')).collect()
@@ -176,6 +199,7 @@ fn all(client: Client, program: &'static Program, modes: &[Mode]) {
     let pair = Pair::start(client, program);
     let own = connect(Client::Basalt, &pair.bed, &pair.other);
     lists_and_exports(&pair, &own);
+    refreshed_copies_keep_their_own_disks(&pair);
     let mut rows = Rows::on(client, &pair.bed);
     for mode in modes {
         rows.row(mode.instances, || instances(&pair, mode.name));

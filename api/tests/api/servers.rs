@@ -130,6 +130,22 @@ async fn instances_are_copied_and_refreshed_in_every_mode() {
 }
 
 #[tokio::test]
+async fn a_copy_does_not_share_a_disk_silently() {
+    let (near, far) = (World::of(1).await, World::of(1).await);
+    let (target, url) = (far.client(), "/1.0/instances/c1");
+    let devices = |source: &str| json!({"data": {"type": "disk", "source": source, "path": "/data"}});
+    near.create("c1", false).await;
+    far.create("db", false).await;
+    target.patch("/1.0/instances/db", json!({"devices": devices("/srv/data")})).await.ok();
+    let post = json!({"name": "c1", "devices": devices("/srv/data"), "source": {"type": "migration", "refresh": true}});
+    for expected in ["c1 shares host path /srv/data with db", "c1 keeps its own device data"] {
+        let [_, received] = copy("push", [&near, &far], (url, json!({"name": "c1"})), (INSTANCES, post.clone())).await;
+        assert!(received.succeeded() && json!(received.metadata).to_string().contains(expected), "{received:?}");
+        target.patch(url, json!({"devices": devices("/srv/own")})).await.ok();
+    }
+}
+
+#[tokio::test]
 async fn volumes_are_copied_and_refreshed_in_every_mode() {
     let (near, far) = (World::of(2).await, World::of(1).await);
     let (source, target) = (near.client(), far.client());

@@ -72,8 +72,9 @@ pub(crate) async fn grow(call: &Call, copy: &Instance, wanted: &Spec) -> Generat
 pub(crate) async fn finish(call: &Call, id: InstanceId, mut wanted: Spec) -> Option<String> {
     let view = call.latest();
     let copy = view.instances.get(&id)?;
-    let own = copy.spec.config.iter().filter(|(key, _)| instance::VOLATILE.rest(key).is_some());
-    wanted.config.extend(own.map(|(key, value)| (key.clone(), value.clone())));
+    for (key, value) in copy.spec.config.iter().filter(|(key, _)| instance::VOLATILE.rest(key).is_some()) {
+        wanted.config.entry(key.clone()).or_insert_with(|| value.clone());
+    }
     let why = match spec::complete(&view, &copy.project, wanted, Some(&copy.spec)) {
         Ok(spec) if spec == copy.spec => return None,
         Ok(spec) => update(call, copy, spec).await.err()?,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  missing, or as it is now                    nothing to do
-//!  from another instance (copy --refresh)      left out, with its addresses, in devices too if it is here
+//!  from another instance (copy --refresh)      left out, with its shared disks, and its addresses if it is here
 //!  changed by Basalt since the client read it  left out
 //!  changed by the client                       refused
 //! ```
@@ -16,7 +16,7 @@
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
-use basalt_model::keys::instance as keys;
+use basalt_model::keys::{disk, instance as keys, volume};
 use basalt_model::level::LEVEL_9;
 use basalt_model::{ClusterState, Command, StateView};
 use basalt_types::{Devices, Map};
@@ -72,7 +72,7 @@ pub(crate) fn leave_out(
     let present = &instance.spec.config;
     let source = source(&call.view, instance, given);
     let read = has_read(call, instance);
-    let is_foreign = source.is_none() && read.is_some() && is_foreign(present, given);
+    let is_foreign = source.is_none() && read.is_some() && is_foreign(present, given, devices);
     let of_source =
         |key: &str| is_foreign || source.is_some_and(|source| source.spec.config.get(key) == given.get(key));
     let is_older = read == Some(false);
@@ -86,17 +86,24 @@ pub(crate) fn leave_out(
     if is_own {
         given.entry(TEMPLATES.to_owned()).or_default();
     }
-    let theirs = source.map(|source| keep_devices(&call.view, (source, instance), devices));
+    let theirs = (is_foreign || source.is_some()).then(|| keep_devices(&call.view, (source, instance), devices));
     let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
     let ours = (!ignored.is_empty()).then(warning);
     let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
-/// Keeps the addresses and the disks of a copy in the `devices` that were read from its source. Returns warnings.
-fn keep_devices(view: &StateView, (source, copy): (&Instance, &Instance), devices: &mut Devices) -> Vec<String> {
+/// Keeps the addresses and the disks of a copy in the `devices` that were read from its source, which is `None` on
+/// another server. Returns warnings.
+fn keep_devices(
+    view: &StateView,
+    (source, copy): (Option<&Instance>, &Instance),
+    devices: &mut Devices,
+) -> Vec<String> {
     let mut spec = Spec { devices: std::mem::take(devices), ..copy.spec.clone() };
-    let mut warnings = address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices);
+    let addresses =
+        source.map(|source| address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
+    let mut warnings = addresses.unwrap_or_default();
     warnings.extend(super::shared_volumes::keep_own(view, copy, &mut spec, |_| false));
     *devices = spec.devices;
     warnings
@@ -149,8 +156,18 @@ fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Opti
     state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
 }
 
-/// Whether a configuration was read from an instance on another server: all instance identifiers differ.
-fn is_foreign(present: &Map, given: &Map) -> bool {
+/// Returns the checksum of what a client has read from the source of a refresh, without the parts that the stock clients
+/// replace before they send it again.
+pub(crate) fn checksum(config: &Map, devices: &Devices) -> String {
+    let config: Vec<_> = config.iter().filter(|(key, _)| *key != volume::VOLATILE_IDMAP_NEXT.name()).collect();
+    let devices: Vec<_> = devices.iter().filter(|(_, properties)| disk::PATH.text(properties) != Some("/")).collect();
+    etag::of(&(config, devices))
+}
+
+/// Whether a configuration was read from an instance on another server: all instance identifiers differ, or the last
+/// refresh has sent it. A copy with the name of its source has the same identifiers.
+fn is_foreign(present: &Map, given: &Map, devices: &Devices) -> bool {
     let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && present.get(key) != Some(id));
     [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(is_other)
+        || keys::VOLATILE_REFRESH_SOURCE.text(present).is_some_and(|sent| sent == checksum(given, devices))
 }

@@ -266,6 +266,8 @@ table! {
     VOLATILE_QUIESCED: OptionalKey<bool> = "volatile.quiesced", text(), "",
         "Snapshots: whether the file systems of the running VM were flushed and frozen.", live,
         only(VirtualMachine);
+    VOLATILE_REFRESH_SOURCE: OptionalKey<String> = "volatile.refresh.source", TEXT, "",
+        "Checksum of the configuration that the last refresh from another server has sent.", live;
     VOLATILE_UUID: OptionalKey<Uuid> = "volatile.uuid",
         text(), "", "UUID of the instance.", live;
     VOLATILE_UUID_GENERATION: OptionalKey<Uuid> = "volatile.uuid.generation", text(), "",

@@ -16,7 +16,9 @@ use basalt_types::instance as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::migrate::send;
-use crate::instance::{address, delete, import, new_instance, refresh, refresh_config, size, stopped};
+use crate::instance::{
+    address, delete, import, new_instance, refresh, refresh_config, shared_volumes, size, stopped, volatile,
+};
 use crate::migration::is_same;
 use crate::migration::receive::{self, Begun, Delivery};
 use crate::operation::{Handle, New};
@@ -30,6 +32,8 @@ pub(crate) struct ReceiveRequest {
     name: InstanceName,
     place: import::ImportOptions,
     config: wire::Instance,
+    /// The checksum of the configuration in a request for a refresh, which also creates a copy that is missing.
+    checksum: Option<String>,
     start: bool,
     /// Without snapshots.
     alone: bool,
@@ -51,6 +55,7 @@ impl ReceiveRequest {
                 "saved memory cannot leave its cluster: start the VM there, then stop it without --stateful",
             ));
         }
+        let checksum = body.source.refresh.then(|| volatile::checksum(&body.config, &body.devices));
         size::add(&mut body.config, &body.instance_type)?;
         let project = call.project()?;
         let name = new_instance::name(call, &project, &body.name)?;
@@ -91,6 +96,7 @@ impl ReceiveRequest {
             name,
             place,
             config,
+            checksum,
             start: body.start,
             alone: source.instance_only || source.container_only,
             exclude_older: source.refresh_exclude_older,
@@ -126,6 +132,7 @@ impl ReceiveRequest {
         }
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
         let old = self.old.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
+        let checksum = self.checksum.clone().map(|sum| (keys::instance::VOLATILE_REFRESH_SOURCE.to_string(), sum));
         let (id, refresh, command) = match old {
             Some(old) => {
                 delete::may_be_replaced(call, old)?;
@@ -134,11 +141,15 @@ impl ReceiveRequest {
                     snapshot.volume = id.into();
                 }
                 address::keep_own(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
-                let wanted = refresh_config::wanted(&call.view, old, instance.spec);
+                let mut wanted = refresh_config::wanted(&call.view, old, instance.spec);
+                wanted.config.extend(checksum);
+                warnings.extend(shared_volumes::keep_own(&call.view, old, &mut wanted, |_| false));
                 warnings.extend(refresh_config::lost(old, &wanted));
                 (id, Some((request, wanted)), InstanceCommand::Receive { id, request, snapshots, obsolete })
             }
             None => {
+                instance.spec.config.extend(checksum);
+                warnings.extend(shared_volumes::warnings(&call.view, &instance));
                 let intent = if self.start { Intent::Running } else { Intent::Stopped };
                 let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
