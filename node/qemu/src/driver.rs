@@ -341,8 +341,9 @@ impl InstanceDriver for QemuDriver {
     }
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
-        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
-        devices.is_some_and(|devices| devices.plugged.iter().any(|held| held.device.writes_to(source)))
+        // Without its record, a running VM may have any disk.
+        let Ok(record) = self.host.vm_record(id) else { return true };
+        record.devices.is_some_and(|devices| devices.plugged.iter().any(|held| held.device.writes_to(source)))
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
