@@ -1,7 +1,7 @@
 //! Containers: start time compared with bare LXC on the same root and configuration, and creations per second.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -10,10 +10,12 @@ use super::daemons::{Daemons, Throughput};
 use super::{Report, Sample, Target, in_parallel, repeats};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{census, image};
+use basalt_tests::{census, image, wait};
 
 /// Enough for a 99th percentile that is not the worst value.
 const STARTS: usize = repeats(120);
+/// The directory of bare LXC, which its monitor has in its command line.
+const BARE: &str = "bare-lxc";
 const CLIENTS: usize = 8;
 const CREATES: usize = 25;
 const ROUNDS: usize = repeats(7);
@@ -49,9 +51,9 @@ pub(crate) fn starts(bed: &Testbed, rounds: usize) -> Result<[Sample; 2]> {
     for round in 0..rounds {
         if round % 2 == 0 {
             ours.push_time(start_by_api(&api)?);
-            bare.push_time(start_by_lxc(node, bed.dir(), &copy)?);
+            bare.push_time(start_by_lxc(node, &copy)?);
         } else {
-            bare.push_time(start_by_lxc(node, bed.dir(), &copy)?);
+            bare.push_time(start_by_lxc(node, &copy)?);
             ours.push_time(start_by_api(&api)?);
         }
     }
@@ -65,7 +67,7 @@ fn config_of(node: &Node) -> Result<PathBuf> {
 }
 
 /// Starts the container `bench`, and stops it again. Returns how long the start took.
-fn start_by_api(api: &Api) -> Result<std::time::Duration> {
+fn start_by_api(api: &Api) -> Result<Duration> {
     let begun = Instant::now();
     api.act("bench", "start", false)?;
     let took = begun.elapsed();
@@ -73,8 +75,8 @@ fn start_by_api(api: &Api) -> Result<std::time::Duration> {
     Ok(took)
 }
 
-fn start_by_lxc(node: &Node, dir: &Path, config: &Path) -> Result<std::time::Duration> {
-    let lxc = dir.join("bare-lxc");
+fn start_by_lxc(node: &Node, config: &Path) -> Result<Duration> {
+    let lxc = node.dir.join(BARE);
     std::fs::create_dir_all(&lxc).context("LXC's directory")?;
     let run = |program: &str, arguments: &[&str]| -> Result<()> {
         let mut command = node.inside(Path::new(program));
@@ -88,6 +90,9 @@ fn start_by_lxc(node: &Node, dir: &Path, config: &Path) -> Result<std::time::Dur
     run("/usr/bin/lxc-start", &["-d", "-f", config.to_str().context("a plain path")?])?;
     let took = begun.elapsed();
     run("/usr/bin/lxc-stop", &["-k"])?;
+    // The monitor removes the cgroups and the interface after `lxc-stop` has returned, and the next start needs their names.
+    let has_ended = || Ok(census::programs(node, BARE).is_empty());
+    wait::until_true("LXC has cleaned up", Duration::from_secs(60), has_ended)?;
     Ok(took)
 }
 
