@@ -173,7 +173,8 @@ fn lowered(storage: &str) {
     }
     let push = || Ok(node.basalt(&["file", "push", &large, "g/large"]).is_ok());
     wait::until_true("the larger size applies", Duration::from_secs(30), push).unwrap();
-    run(node, "copy g g2 --refresh");
+    run(node, "copy g g2 --refresh -c user.role=trial");
+    assert_eq!(run(node, "config get g2 user.role").trim(), "trial");
     assert_eq!(size(node, "config device get g2 root size"), 64 * MIB);
     run(node, &format!("file pull g2/large {dir}/g2"));
     assert!(std::fs::read(format!("{dir}/g2")).unwrap() == std::fs::read(&large).unwrap());

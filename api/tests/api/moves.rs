@@ -131,6 +131,12 @@ async fn a_plan_says_what_the_move_would_do() {
     assert_eq!((&shown["to"], &shown["guest"], &shown["obstacles"]), (&json!("node2"), &json!("stops"), &json!([why])));
     assert!(ask("bound?target=node2", moves()).await.error(400).contains(why));
 
+    let sealed = json!({"name": "sealed", "type": "virtual-machine", "source": {"type": "none"}, "start": true,
+                        "devices": {"tpm": {"type": "tpm"}}});
+    client.done(client.post("/1.0/instances?target=node1", sealed).await).await;
+    let shown = ask("sealed/plan?target=node2", moves()).await.ok();
+    assert!(shown["obstacles"].to_string().contains("device tpm is a TPM"), "{shown}");
+
     let pool = json!({"migration": true, "pool": "default"});
     let shown = ask("a/plan", pool).await.ok();
     assert_eq!((&shown["to"], &shown["guest"]), (&json!(""), &json!("stops")));

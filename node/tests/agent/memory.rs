@@ -12,7 +12,9 @@ use basalt_model::instance::{Engine, Intent, Kind, Memory, Phase, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
-use basalt_model::{Cluster, Command, Epoch, InstanceId, ProjectName, SnapshotId, SnapshotName, Timestamp};
+use basalt_model::{
+    Cluster, Command, Epoch, InstanceId, ProjectName, ProposeError, SnapshotId, SnapshotName, Timestamp,
+};
 
 use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;
@@ -130,7 +132,13 @@ async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
     assert_eq!([Op::Save, Op::Resume, Op::Start].map(calls), [1, 1, 1], "it runs on");
     let spec = node.cluster.view().snapshots.get(&(id, snapshot)).unwrap().spec.clone();
     let stop = StopMode { force: true, timeout_secs: None };
-    node.propose(InstanceCommand::Restore { id, snapshot, spec: Box::new(spec), stop });
+    let restore = || node.propose(InstanceCommand::Restore { id, snapshot, spec: Box::new(spec.clone()), stop });
+    restore();
+    assert!(node.goes_on(id).await);
+    // A proposal fails after the disk was replaced.
+    let records = |command: &Command| matches!(command, Command::Instance(InstanceCommand::SetVolatile { .. }));
+    node.cluster.fail_next(records, ProposeError::NoLeader("the leader has changed".into()));
+    restore();
     assert!(node.goes_on(id).await);
     // Without its name, the memory in the snapshot counts for nothing.
     node.restore(id, snapshot);

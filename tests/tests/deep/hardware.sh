@@ -97,9 +97,19 @@ passthrough() {
 }
 
 processors() {
-    step "with KVM, CPUs and memory come and go"
+    step "an interface is in the VLAN of its port"
+    ip link add br7 up type bridge vlan_filtering 1
+    bridge vlan add dev br7 vid 7 self
+    ip link add link br7 name br7.7 up type vlan id 7
+    ip address add 10.7.0.1/24 dev br7.7
+    basalt config device add v1 port nic nictype=bridged parent=br7 vlan=7 hwaddr=02:00:00:00:00:07
     basalt start v1
     soon guest true
+    guest 'port=$(grep -l 02:00:00:00:00:07 /sys/class/net/*/address | cut -d / -f 5)
+        ip link set $port up && ip address add 10.7.0.2/24 dev $port'
+    soon guest 'ping -c 1 -W 20 10.7.0.1'
+
+    step "with KVM, CPUs and memory come and go"
     for limits in "2 1280" "1 1024"; do
         read -r cpus memory <<<"$limits"
         basalt config set v1 "limits.cpu=$cpus" "limits.memory=${memory}MiB" || true

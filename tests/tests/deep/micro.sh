@@ -201,6 +201,8 @@ move() {
     count
     for to in incus:m2 lxc:m1; do
         "${to%:*}" move v1 --target "${to#*:}"
+        # Without retries.
+        inside v1 true
         has v1 sL "RUNNING,${to#*:}"
         has_lost_nothing "$boot"
     done

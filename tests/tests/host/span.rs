@@ -153,6 +153,18 @@ fn filters(bed: &Testbed) {
     soon("the ACL keeps c out", || !pings(bed, "c", "b"));
     reaches(bed, "a", "b");
     reaches(bed, "b", "c");
+    assert!(on(&bed.nodes[1], "nft -n list ruleset").contains("udp dport { 68, 546 } drop"), "b can answer DHCP");
+    let used = ["a", "b", "c"].map(|name| address(&api, name));
+    let subnet = used[0].rsplit_once('.').unwrap().0;
+    let free = (250..254).map(|last| format!("{subnet}.{last}")).find(|ip| !used.contains(ip)).unwrap();
+    let (to, guest) = (&used[2], format!("/proc/{}/ns/net", pid(&api, "b")));
+    within(&guest, &format!("ip address add {free}/32 dev eth0"));
+    for filtered in [false, true] {
+        set("b", json!({"security.ipv4_filtering": filtered.to_string()}));
+        soon("the filter decides about another address", || pings(bed, "b", &format!("-I {free} {to}")) != filtered);
+    }
+    within(&guest, &format!("ip address del {free}/32 dev eth0"));
+    reaches(bed, "b", "c");
     set("b", json!({"security.port_isolation": "true"}));
     set("a", json!({"security.port_isolation": "true"}));
     soon("a and b are isolated", || !pings(bed, "a", "b"));
@@ -217,8 +229,14 @@ fn routes(bed: &Testbed) {
     soon("the source drops the route", || !is_routed(first));
     run(bed, "config device set e eth0 security.acls=from-a");
     soon("its ACL covers the routes", || answers(second) == [false; 2]);
+
+    second.kill();
+    first.basalt_raw(&["config", "device", "set", "e", "eth0", "ipv4.routes=203.0.113.16/30"]).unwrap();
+    second.start().unwrap();
+    let has_new_route = || on(second, "ip route").contains("203.0.113.16/30");
+    soon("a restarted agent replaces the route", || has_new_route() && !is_routed(second));
     run(bed, "delete --force e twin");
-    soon("the route ends with the instance", || !is_routed(second));
+    soon("the route ends with the instance", || !has_new_route());
 }
 
 fn converts(bed: &Testbed) {

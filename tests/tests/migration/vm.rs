@@ -120,8 +120,11 @@ fn a_vm_keeps_its_memory() {
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
-    // Without retries: the command waits for the guest's agent.
-    let after = second.basalt(&["exec", "v1", "--", "cat", "/root/count"]).unwrap();
+    // Without retries: both commands wait for the guest's agent.
+    let after = std::thread::scope(|scope| {
+        scope.spawn(|| assert!(second.basalt(&["file", "pull", "v1/root/counter", "-"]).unwrap().contains(SAVED)));
+        second.basalt(&["exec", "v1", "--", "cat", "/root/count"]).unwrap()
+    });
     assert_eq!(run(&after), run(&before), "the counter has restarted");
     wait::until_true("the counter continues", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
     still_connected(third).unwrap();

@@ -113,9 +113,12 @@ mod tests {
             assert!(why.starts_with(&format!("config.{key}: ")) && why.contains("not supported"), "{why}");
         }
         assert!(config(&state, map(&[("raw.qemu", "-S")])).is_ok());
-        assert!(super::server(&map(&[("storage.images_volume", "p/v")])).is_err());
+        for key in ["storage.images_volume", "storage.backups_volume"] {
+            assert!(super::server(&map(&[(key, "p/v")])).is_err());
+        }
         for (device, key) in [
             (map(&[("type", "nic"), ("network", "lan"), ("host_name", "web0")]), "host_name"),
+            (map(&[("type", "nic"), ("network", "lan"), ("queue.tx.length", "9")]), "queue.tx.length"),
             (map(&[("type", "gpu"), ("gputype", "mdev"), ("mdev", "i915-GVTg_V5_4")]), "gputype"),
             (map(&[("type", "nic"), ("nictype", "sriov"), ("parent", "eno1")]), "nictype"),
             (map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv"), ("io.bus", "9p")]), "io.bus"),

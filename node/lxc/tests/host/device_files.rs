@@ -51,6 +51,19 @@ async fn device_files_are_there_at_start_and_change_at_once() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn device_files_work_outside_dev() {
+    let Some(bed) = TestBed::new() else { return };
+    let (driver, mut guest) = (bed.driver(), bed.guest(RootKind::Mapped));
+    guest.device_files = vec![file(5, "/srv/jail/zero")];
+    launch(&driver, &guest).await;
+    guest.device_files.push(file(5, "/opt/zero"));
+    driver.prepare(&guest).await.unwrap();
+    let read = "{ busybox head -c 2 /srv/jail/zero; busybox head -c 3 /opt/zero; } | busybox wc -c";
+    assert_eq!(text(&sh(&driver, guest.id, read).await), "5");
+    driver.destroy(guest.id).await.unwrap();
+}
+
 /// LXC leaves out its own device where another one is as the guest starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_gets_its_own_device_back() {

@@ -266,12 +266,14 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         }
 
         let closed = [Rates { egress: Some(0), ..Rates::default() }, Rates { ingress: Some(0), ..Rates::default() }];
-        for rates in closed {
-            host.ensure_ports(&[PortRules { unbridged: Some(Unbridged::Routed), rates, ..port("v1") }]).await.unwrap();
-            assert_eq!(receiver.send_to(&[0], own.local_addr().unwrap()).is_ok(), rates.ingress.is_none());
-            send(&own, if rates.egress.is_some() { 2 } else { 1 });
+        for unbridged in [Unbridged::Routed, Unbridged::PointToPoint].map(Some) {
+            for rates in closed {
+                host.ensure_ports(&[PortRules { unbridged, rates, ..port("v1") }]).await.unwrap();
+                assert_eq!(receiver.send_to(&[0], own.local_addr().unwrap()).is_ok(), rates.ingress.is_none());
+                send(&own, if rates.egress.is_some() { 2 } else { 1 });
+            }
+            assert_eq!(receive(), 1, "each limit applies to its own direction");
         }
-        assert_eq!(receive(), 1, "each limit applies to its own direction");
     });
 }
 
