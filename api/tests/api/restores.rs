@@ -289,8 +289,6 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     let copy = json!({"name": "trial", "source": {"type": "copy", "source": "db", "refresh": true}});
     client.done(client.post(INSTANCES, copy.clone()).await).await;
     client.post(VOLUMES, json!({"name": "own"})).await.ok();
-    let own = json!({"data": mount("own"), "logs": {"type": "none"}});
-    client.patch(COPY, json!({"devices": own})).await.ok();
     let devices = async || client.get(COPY).await.ok()["devices"].clone();
     let refresh = async || {
         let answer = client.post(INSTANCES, copy.clone()).await;
@@ -299,14 +297,19 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
         reported
     };
     let restore = async || client.done(client.put(COPY, json!({"restore": "s0"})).await).await;
-    assert!(refresh().await.contains("trial keeps its own device data"));
-    assert_eq!(devices().await, own);
-    // As the stock clients do after a refresh.
-    let sent = client.get("/1.0/instances/db").await.ok();
-    client.done(crate::volatile::put_back(client, &client.get(COPY).await, COPY, &sent).await).await;
-    assert_eq!(devices().await, own);
-    restore().await;
-    assert_eq!(devices().await, own);
+    let at_same_path = json!({"type": "disk", "pool": "default", "source": "own", "path": "/srv/pgdata"});
+    for (name, disk) in [("data", mount("own")), ("mine", at_same_path)] {
+        let own = json!({name: disk, "logs": {"type": "none"}});
+        client.done(client.put(COPY, json!({"profiles": ["default", "logging"], "devices": own})).await).await;
+        assert!(refresh().await.contains(&format!("trial keeps its own device {name}")));
+        assert_eq!(devices().await, own);
+        // As the stock clients do after a refresh.
+        let sent = client.get("/1.0/instances/db").await.ok();
+        client.done(crate::volatile::put_back(client, &client.get(COPY).await, COPY, &sent).await).await;
+        assert_eq!(devices().await, own);
+        restore().await;
+        assert_eq!(devices().await, own);
+    }
 
     client.done(client.put(COPY, json!({"profiles": ["default", "logging"]})).await).await;
     restore().await;

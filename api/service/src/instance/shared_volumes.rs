@@ -2,6 +2,7 @@
 //! database servers, destroy its data.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use basalt_model::device::VolumeDisk;
 use basalt_model::instance::{Instance, Spec};
@@ -9,6 +10,7 @@ use basalt_model::keys::{disk, volume};
 use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ProjectName, StateView, VolumeId};
+use basalt_types::Map;
 
 use crate::saved_disks::host_path;
 
@@ -127,8 +129,9 @@ fn newly_shared(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<Share
     then
 }
 
-/// Keeps the disks with which a copy has replaced shared ones, when it gets the `spec` of its source again. Devices that
-/// the user has `asked` for are exempt. Returns the warnings, also for what it begins to share.
+/// Keeps the disks with which a copy has replaced shared ones, at the same path or under the same name, when it gets the
+/// `spec` of its source again. Devices that the user has `asked` for are exempt. Returns the warnings, also for what it
+/// begins to share.
 pub(crate) fn keep_own(
     view: &StateView,
     copy: &Instance,
@@ -137,17 +140,23 @@ pub(crate) fn keep_own(
 ) -> Vec<String> {
     let mut present = view.expanded_devices(&copy.project, &copy.spec);
     present.extend(copy.spec.devices.clone());
-    let mut warnings = Vec::new();
+    let theirs = view.expanded_devices(&copy.project, spec);
+    let (mut kept, mut warnings) = (Vec::new(), Vec::new());
     for one in newly_shared(view, copy, spec) {
         let Shared { device, what, users } = &one;
-        warnings.push(match present.remove(device).filter(|_| !asked(device)) {
-            Some(own) => {
-                spec.devices.insert(device.clone(), own);
-                format!("{} keeps its own device {device}, as {what} is in use by {users}", copy.name)
+        let path = theirs.get(device).and_then(|properties| disk::PATH.text(properties));
+        let at_path = |own: &Map| path.is_some_and(|path| disk::PATH.text(own).map(Path::new) == Some(Path::new(path)));
+        let own = present.iter().find(|(_, own)| at_path(own)).or_else(|| present.get_key_value(device));
+        warnings.push(match own.filter(|_| !asked(device)) {
+            Some((name, own)) => {
+                detach(view, &copy.project, spec, device);
+                kept.push((name.clone(), own.clone()));
+                format!("{} keeps its own device {name}, as {what} is in use by {users}", copy.name)
             }
             None => one.warning(copy),
         });
     }
+    spec.devices.extend(kept);
     warnings.truncate(WARNINGS);
     warnings
 }
