@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::{output, terminal};
 
 #[derive(Debug, Args)]
+#[allow(rustdoc::broken_intra_doc_links, reason = "the comments are help texts, where brackets mark optional parts")]
 pub(crate) struct Login {
     /// Name of a remote, or the address of a cluster to add: HOST:PORT or https://HOST[:PORT]
     #[arg(value_name = "REMOTE|URL")]
