@@ -210,9 +210,12 @@ fn routes(bed: &Testbed) {
     let is_routed = |node: &Node| on(node, "ip route").contains("203.0.113.8/30");
     let serve = |node: &Node| {
         soon("its member has the route", || is_routed(node));
+        let guest = format!("/proc/{}/ns/net", pid(&first.api(), "e"));
+        // The DHCP client flushes the addresses of the interface before it opens its socket.
+        soon("the DHCP client listens", || within(&guest, "cat /proc/net/packet").contains(" 0800 "));
         let add = PUBLIC.map(|ip| format!("ip address add {ip} dev eth0 nodad")).join("; ");
         let script = format!("{add}; ip route add default dev eth0; ip -6 route add default dev eth0");
-        within(&format!("/proc/{}/ns/net", pid(&first.api(), "e")), &script);
+        within(&guest, &script);
         soon("its member reaches the guest", || answers(node) == [true; 2]);
     };
     serve(first);
