@@ -174,10 +174,10 @@ def run(part: Part, parts: list[Part]) -> bool:
 
 
 def run_several(selected: list[Part], parts: list[Part]) -> str | int:
-    """Runs the parts that use one core two at a time, and then each of the others alone."""
-    paired = [part for part in selected if part.one_core]
-    with ThreadPoolExecutor(2) as pool:
-        passed = dict(pool.map(lambda part: (part.name, run(part, parts)), paired))
+    """Runs the parts that use one core in parallel, and then each of the others alone."""
+    parallel = [part for part in selected if part.one_core]
+    with ThreadPoolExecutor(int(os.environ.get("JOBS", "2"))) as pool:
+        passed = dict(pool.map(lambda part: (part.name, run(part, parts)), parallel))
     passed |= {part.name: run(part, parts) for part in selected if not part.one_core}
     failed = [name for name in passed if not passed[name]]
     return f"Not passed: {' '.join(failed)}" if failed else 0

@@ -83,12 +83,20 @@ fn tiny_guests_run_on_kvm_in_a_vm() {
     assert!(output.contains("3 passed") && !output.contains("skipped: "), "{output}");
 }
 
-/// MicroVMs with Linux on two members, with the stock clients: see the script.
+/// MicroVMs with Linux, with the stock clients: see the script.
 #[test]
 #[ignore = "make deep"]
-fn microvms_run_fork_and_move_in_a_vm() {
+fn microvms_run_and_fork_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    microvms("microvms", "cluster jail memory fork life join move faults").unwrap();
+    microvms("microvms", "cluster jail memory fork life").unwrap();
+}
+
+/// The same with live migration to a second member, and with failing disks.
+#[test]
+#[ignore = "make deep"]
+fn microvms_migrate_in_a_vm() {
+    require!(facility::emulation().or_else(facility::machines));
+    microvms("microvms-moves", "cluster join move faults").unwrap();
 }
 
 /// The same with agents that are killed at their work.
