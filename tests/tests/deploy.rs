@@ -78,7 +78,9 @@ fn lintian_finds_no_errors() {
     let files = std::fs::read_dir(debs.path()).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<PathBuf> = files.filter(|file| file.extension().is_some_and(|ending| ending == "deb")).collect();
     assert_eq!(files.len(), 3);
-    succeeds(Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).args(files));
+    // Only the packages for tests are uncompressed.
+    let ignored = "--suppress-tags=uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball";
+    succeeds(Command::new("lintian").args(["--allow-root", "--fail-on", "error", ignored]).args(files));
 }
 
 #[test]
