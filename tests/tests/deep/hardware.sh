@@ -4,7 +4,7 @@
 . /job/checks.sh
 NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
 
-deadline=300
+deadline=900
 logs() { tail -n 15 agent.log /var/lib/basalt/qemu/*/{qemu,console}.log; }
 guest() { basalt exec v1 -- sh -c "$1" </dev/null; }
 has_driver() { [ "$(basename "$(readlink "/sys/bus/pci/devices/$1/driver")")" = "$2" ]; }

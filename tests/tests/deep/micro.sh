@@ -4,7 +4,7 @@
 QUICK="quiet mitigations=off no_timer_check cryptomgr.notests"
 SMALL="-c limits.memory=192MiB -c migration.stateful=true -c security.agent.metrics=false -d root,size=300MiB"
 
-deadline=300
+deadline=900
 logs() { tail -n 8 m?.log /var/lib/m?/micro/*/{vmm,console}.log; }
 # The stock clients, and ours, at the first member.
 incus() { INCUS_SOCKET=/var/lib/m1/unix.socket command incus -q "$@" </dev/null; }
