@@ -52,23 +52,23 @@ fn plain_directories_conform_with_quotas_in_a_vm() {
 #[ignore = "make deep"]
 fn vms_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    hardware("passthrough").unwrap();
+    hardware("passthrough", Kind::Hypervisor).unwrap();
 }
 
-/// Hot-plug and saved memory.
+/// VLANs, and CPU and memory hot-plug.
 #[test]
 #[ignore = "make deep"]
 fn vms_run_on_kvm_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    hardware("processors").unwrap();
+    hardware("processors", Kind::Hypervisor).unwrap();
 }
 
-/// CPU baselines and Hyper-V enlightenments. In one run with the test above, the emulated host hangs for an unknown reason.
+/// CPU baselines, Hyper-V enlightenments and saved memory. On one CPU: with two, the emulated host often hangs in long runs.
 #[test]
 #[ignore = "make deep"]
 fn vms_get_cpu_models_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    hardware("models").unwrap();
+    hardware("models", Kind::Kvm).unwrap();
 }
 
 /// The tests of the module `monitor`, also where this host has no KVM.
@@ -165,11 +165,11 @@ fn microvms(name: &str, parts: &str) -> Result<()> {
 }
 
 /// Runs one part of the script.
-fn hardware(part: &str) -> Result<()> {
+fn hardware(part: &str, kind: Kind) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let tiny = directory.path().join("tiny.tar.gz");
     image::machine(&tiny)?;
-    let mut devices = HARDWARE.to_owned();
+    let mut devices = format!("{HARDWARE} {}", if matches!(kind, Kind::Hypervisor) { NUMA } else { "" });
     for name in ["pci", "usb"] {
         let (disk, mut content) = (directory.path().join(name), format!("{name} disk").into_bytes());
         content.resize(1 << 20, 0);
@@ -181,16 +181,18 @@ fn hardware(part: &str) -> Result<()> {
     host::run(&["cc", "-nostdlib", "-static", "-o", &hyperv.to_string_lossy(), &source.to_string_lossy()])?;
     let files = &[script("hardware.sh"), script("checks.sh"), tiny, hyperv, basaltd().to_owned(), basalt().to_owned()];
     let command = &format!("bash /job/hardware.sh {part}");
-    vm::run(&Job { name: part, kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT }).map(drop)
+    vm::run(&Job { name: part, kind, files, command, devices: &devices, limit: LIMIT }).map(drop)
 }
 
-/// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.
+/// An NVMe disk in a group of its own; a graphics card with sound; a USB disk.
 const HARDWARE: &str = "
-    -object memory-backend-ram,id=low,size=3G -numa node,memdev=low,cpus=0
-    -object memory-backend-ram,id=high,size=3G -numa node,memdev=high,cpus=1
     -device pcie-root-port,id=bay,chassis=1,addr=10 -device nvme,bus=bay,drive=pci,serial=pci
     -device bochs-display,addr=11.0,multifunction=on,romfile= -device intel-hda,addr=11.1
     -device qemu-xhci,addr=12 -device usb-storage,drive=usb,serial=stick";
+/// A NUMA node for each of two CPUs.
+const NUMA: &str = "
+    -object memory-backend-ram,id=low,size=3G -numa node,memdev=low,cpus=0
+    -object memory-backend-ram,id=high,size=3G -numa node,memdev=high,cpus=1";
 
 /// Runs one test of the suite in the VM.
 fn conforms(name: &str) -> Result<()> {

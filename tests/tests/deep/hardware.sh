@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs as root in an emulated machine with KVM, /dev/vhost-vsock and an IOMMU, whose devices are listed in ../deep.rs.
+# Runs as root in an emulated machine with KVM and /dev/vhost-vsock, whose devices are listed in ../deep.rs.
 # Its argument is the function to run.
 . /job/checks.sh
 NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
@@ -116,23 +116,6 @@ processors() {
         soon guest "[ \$(grep -c ^processor /proc/cpuinfo) = $cpus ]"
         soon guest "awk '/MemTotal/ { exit !(\$2 > ($memory - 160) * 1024 && \$2 < $memory * 1024) }' /proc/meminfo"
     done
-
-    step "its memory is saved, with the kernel's vsock"
-    basalt config set v1 migration.stateful=true
-    basalt restart --force v1
-    soon guest true
-    boot=$(guest 'cat /proc/sys/kernel/random/boot_id')
-    basalt stop v1 --stateful
-    basalt start v1
-    soon guest "grep -q $boot /proc/sys/kernel/random/boot_id"
-
-    step "its memory is private, has huge pages, and was not filled by that"
-    [ "$(memory v1 Rss)" -lt 900 ]
-    grep -q '\[never\]' /sys/kernel/mm/transparent_hugepage/enabled || [ "$(memory v1 AnonHugePages)" -gt 0 ]
-
-    step "it has the CPU that QEMU reports"
-    started_with v1 ,enforce,
-    guest 'grep -qw cx16 /proc/cpuinfo && grep -qw popcnt /proc/cpuinfo'
 }
 
 models() {
@@ -161,11 +144,21 @@ models() {
     started_with v1 base=localtime
     started_with v1 hv-stimer=on
     if started_with v1 passthrough; then fail "it has all enlightenments of its member"; fi
+
+    step "its memory is saved, with the kernel's vsock"
     boot=$(guest 'cat /proc/sys/kernel/random/boot_id')
     basalt stop v1 --stateful
     basalt start v1
     started_with v1 hv-stimer=on
     soon guest "grep -q $boot /proc/sys/kernel/random/boot_id"
+
+    step "its memory is private, has huge pages, and was not filled by that"
+    [ "$(memory v1 Rss)" -lt 900 ]
+    grep -q '\[never\]' /sys/kernel/mm/transparent_hugepage/enabled || [ "$(memory v1 AnonHugePages)" -gt 0 ]
+
+    step "it has the CPU that QEMU reports"
+    started_with v1 ,enforce,
+    guest 'grep -qw cx16 /proc/cpuinfo && grep -qw popcnt /proc/cpuinfo'
     basalt delete --force v1
 }
 
