@@ -37,8 +37,11 @@ use crate::members::{Answer, Errors};
 use crate::outcome::{self, Outcome};
 use crate::service::Service;
 
-/// Time that a response waits for members to apply a change to their networks, zones or guests.
-pub const LIMIT: Duration = Duration::from_secs(10);
+/// Time that a response waits for members to apply a change to their networks or zones, or to revert one.
+const LIMIT: Duration = Duration::from_secs(10);
+/// The same for running guests. Hot-plug is slow in a busy VM, and a client that continues before a volume is mounted
+/// writes to the root disk. With a revert, this stays below the 60 s after which released clients give up.
+const GUEST_LIMIT: Duration = Duration::from_secs(45);
 
 /// How often a response looks whether another member leads.
 const CHECK: Duration = Duration::from_millis(200);
@@ -261,7 +264,7 @@ impl Call {
                 self.members.applied(&self.who, node, part, version).await
             }
         };
-        match timeout(LIMIT, waited).await {
+        match timeout(limit(part), waited).await {
             Ok(Ok(answer)) => Some(answer),
             Ok(Err(error)) => {
                 tracing::warn!(%node, %error, "cannot determine whether a member has applied a change");
@@ -269,6 +272,14 @@ impl Call {
             }
             Err(_) => None,
         }
+    }
+}
+
+/// Returns how long a response waits for a member to apply a change to `part`.
+pub fn limit(part: HostPart) -> Duration {
+    match part {
+        HostPart::Guests => GUEST_LIMIT,
+        HostPart::Networks | HostPart::Zones | HostPart::Northbound => LIMIT,
     }
 }
 

@@ -6,7 +6,7 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::instance::is_editable;
 use basalt_model::{Command, Generation};
 
-use super::to_the_end;
+use super::{GUEST_LIMIT, LIMIT, to_the_end};
 use crate::call::Call;
 use crate::error::Error;
 use crate::wait::{self, Outcome};
@@ -24,7 +24,7 @@ impl Call {
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
         to_the_end(&self.service, async move {
-            let whole = wait::configured(&call.tasks, before.id, generation).await?;
+            let whole = wait::configured(&call.tasks, before.id, generation, GUEST_LIMIT).await?;
             let reported = match call.latest().instances.get(&before.id) {
                 Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
                 None => whole.clone(),
@@ -62,7 +62,7 @@ impl Call {
         }
         // The client may look at the guest, or change it, right after the response.
         let taken_back = generation.next();
-        match wait::configured(&self.tasks, before.id, taken_back).await {
+        match wait::configured(&self.tasks, before.id, taken_back, LIMIT).await {
             // The cause is an earlier change, which the owner had not yet applied when this one was made.
             Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
             Ok(Outcome::AppliedVersions | Outcome::Late(_) | Outcome::Refused(_)) => true,

@@ -13,9 +13,7 @@ use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// How long to wait for the owner to change a running guest. After that, it continues in the background.
-const LIMIT: Duration = Duration::from_secs(10);
-/// How the text about such a change begins.
+/// Prefix of the warning about a change that waits for the next start.
 const WAITS: &str = "saved, but not yet applied: ";
 /// Whether a running guest follows a change of its configuration. The texts are for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,11 +26,17 @@ pub enum Outcome {
     Refused(String),
 }
 
-/// Waits until a running guest follows `generation` of its instance's configuration, for at most [`LIMIT`].
+/// Waits until a running guest follows `generation` of its instance's configuration, for at most `limit`. After that,
+/// the owner continues in the background.
 ///
 /// # Errors
 /// There is no quorum.
-pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generation) -> Result<Outcome, Error> {
+pub async fn configured(
+    tasks: &TaskContext,
+    id: InstanceId,
+    generation: Generation,
+    limit: Duration,
+) -> Result<Outcome, Error> {
     let late = |owner: &Member, when: &str| {
         let name = &owner.name;
         Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
@@ -51,7 +55,7 @@ pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generat
             Phase::Running | Phase::Frozen => None,
         }
     });
-    match tokio::time::timeout(LIMIT, followed).await {
+    match tokio::time::timeout(limit, followed).await {
         Ok(outcome) => outcome,
         Err(_) => Ok(match reporting(&tasks.view(), id) {
             Some((_, owner)) => late(owner, "has finished its other work"),

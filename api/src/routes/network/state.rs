@@ -6,7 +6,7 @@ use std::path::Path;
 use basalt_model::network::NetworkKind;
 use basalt_model::{NetworkKey, Version, keys};
 use basalt_port::HostPart;
-use basalt_service::await_applied::LIMIT;
+use basalt_service::await_applied::limit;
 use basalt_service::network::host::{self, SYS, host_interfaces};
 use basalt_service::network::lease::leases;
 use basalt_service::render;
@@ -47,7 +47,7 @@ async fn applied(call: HttpCall, part: String, version: String) -> Reply {
     let version = version.parse().map_err(|why| Error::invalid("path", why))?;
     let part = HostPart::named(&part).filter(|_| call.who.from_member);
     let part = part.ok_or_else(|| Error::NotFound("The requested path".into()))?;
-    let applied = tokio::time::timeout(LIMIT, call.applied_here(part, Version(version))).await;
+    let applied = tokio::time::timeout(limit(part), call.applied_here(part, Version(version))).await;
     let mut errors = applied.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
     // Restricted clients change only networks of their own projects, and learn nothing about others. Guests are another
     // matter: the member that asks counts those that its client may not see.

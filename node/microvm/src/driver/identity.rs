@@ -79,7 +79,7 @@ async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
         } else if let Ok(agent) = host.agent(id) {
             let random = Uuid::new_v4().to_string();
             let arguments: Vec<&str> = arguments.lines().chain([random.as_str()]).collect();
-            if let Some(code) = run_script(&agent, SCRIPT, &arguments, left).await {
+            if let Ok(code) = run_script(&agent, SCRIPT, &arguments, left).await {
                 return Some(code);
             }
         }

@@ -38,7 +38,7 @@ impl Host {
 
     /// Runs a script in the guest. Returns its exit code, or `None` if no agent answers.
     pub(super) async fn run_in_guest(&self, id: InstanceId, script: &str, arguments: &[&str]) -> Option<i32> {
-        run_script(&self.agent(id).ok()?, script, arguments, SCRIPT_TIMEOUT).await
+        run_script(&self.agent(id).ok()?, script, arguments, SCRIPT_TIMEOUT).await.ok()
     }
 }
 
@@ -58,7 +58,7 @@ impl QemuDriver {
     }
 
     /// The same for a request of a user, which waits for the agent of a guest that has just resumed.
-    async fn returned_agent(&self, id: InstanceId) -> Result<Agent, Error> {
+    pub(super) async fn returned_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let call = || async move {
             let _call = self.host.calls.begin(id).await;
             self.agent(id).await?.server().await.map(drop).map_err(|error| error.into_driver_error(id))

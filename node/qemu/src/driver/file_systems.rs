@@ -13,12 +13,13 @@ use super::QemuDriver;
 use super::vm_record::VmRecord;
 use crate::hardware::{Device, FileSystem, guest_name};
 
-/// A script that takes longer is killed, and nothing repeats it. On a busy host, loading the guest's driver takes many seconds.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// A script that takes longer is killed, in time for the waiting client to see the error. On a busy host, loading the
+/// guest's driver takes many seconds.
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// The arguments are the source, the path and the options. The mount fails until the guest has bound a hot-plugged device.
 const MOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
     mkdir -p "$2" || exit
-    for try in 1 2 3 4 5 6 7 8 9 10; do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
+    for try in $(seq 20); do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
     mount -t virtiofs -o "$3" "$1" "$2""#;
 /// Something else may be mounted there, if the guest could not mount the directory.
 const UNMOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
@@ -50,6 +51,22 @@ fn options(readonly: bool) -> &'static str {
 }
 
 impl QemuDriver {
+    /// Refuses a new directory for a paused guest, which would not mount it when it resumes.
+    pub(super) async fn check_mountable(
+        &self,
+        id: InstanceId,
+        record: &VmRecord,
+        device: &Device,
+    ) -> Result<(), Error> {
+        let mut plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
+        let is_new = matches!(device, Device::FileSystem(_)) && !plugged.any(|held| held.device.is_same(device));
+        if is_new && matches!(self.agent(id).await, Err(Error::Frozen { .. })) {
+            let detail = format!("device {}: a paused VM cannot mount it: resume the VM first", device.name());
+            return Err(Error::Step { id, doing: CHANGE, detail, source: None });
+        }
+        Ok(())
+    }
+
     /// Unmounts the directories that a running guest is about to lose: those of its devices that are neither `wanted`
     /// nor `unknown`. Updates the list for its agent. Returns the directories that it should have.
     pub(super) async fn leave_directories(
@@ -79,20 +96,23 @@ impl QemuDriver {
     pub(super) async fn mount_directories(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
         let mut errors = Vec::new();
         for directory in all {
-            if let Some(code) = self.in_guest(id, MOUNT, directory).await.filter(|code| *code != 0) {
-                let detail = format!(
-                    "device {}: path: the guest could not mount it at {} ({code})",
-                    directory.name, directory.path
-                );
-                errors.push(Error::Step { id, doing: CHANGE, detail, source: None });
-            }
+            let why = match self.in_guest(id, MOUNT, directory).await {
+                // An agent mounts all directories when it starts, and a paused guest has no new ones.
+                Ok(0) | Err(Error::NoAgent { .. } | Error::Frozen { .. }) => continue,
+                Ok(code) => format!("exit code {code}"),
+                Err(error) => error.to_string(),
+            };
+            let FileSystem { name, path, .. } = directory;
+            let detail = format!("device {name}: path: the guest could not mount it at {path} ({why})");
+            errors.push(Error::Step { id, doing: CHANGE, detail, source: None });
         }
         errors
     }
 
-    /// Runs one of the scripts above in the guest. Returns its exit code, or `None` if no agent answers.
-    async fn in_guest(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Option<i32> {
+    /// Runs one of the scripts above in the guest. Returns its exit code.
+    async fn in_guest(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Result<i32, Error> {
+        let agent = self.returned_agent(id).await?;
         let arguments = [&directory.tag(), &directory.path, options(directory.readonly)];
-        run_script(&self.host.agent(id).ok()?, script, &arguments, TIMEOUT).await
+        run_script(&agent, script, &arguments, TIMEOUT).await.map_err(|error| error.into_driver_error(id))
     }
 }

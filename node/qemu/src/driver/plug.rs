@@ -37,8 +37,7 @@ use crate::qmp::{
 };
 use crate::virtiofs::{self, Server};
 
-/// How long a guest may take to release all devices that it loses. Clients wait 10 s for a change, and should see why
-/// it failed.
+/// How long a guest may take to release all devices that it loses. Clients wait for the result.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long it may take to release one after that time: a disk goes without the guest.
 const LAST_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,7 +59,11 @@ impl QemuDriver {
         let (mut wanted, mut unknown, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
         let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
         for (name, device) in Device::each(guest, revision) {
-            match device {
+            let checked = async {
+                let device = device?;
+                self.check_mountable(id, &record, &device).await.map(|()| device)
+            };
+            match checked.await {
                 Ok(device) => wanted.push(device),
                 Err(error) => {
                     unknown.insert(name);

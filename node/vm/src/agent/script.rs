@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use basalt_driver::ExecRequest;
 use basalt_model::InstanceId;
 
-use super::Agent;
+use super::{Agent, Error};
 
 /// How long a guest may take for a short script.
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,13 +26,19 @@ pub(super) fn to_run(script: &str, arguments: &[&str]) -> ExecRequest {
     }
 }
 
-/// Runs a script in a guest. Returns its exit code, or `None` if the agent does not answer within the `limit`.
-pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: Duration) -> Option<i32> {
+/// Runs a script in a guest. Returns its exit code.
+///
+/// # Errors
+/// The agent is absent or fails, or the script does not end within the `limit`.
+pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: Duration) -> Result<i32, Error> {
+    let doing = "run a script";
     let run = async {
-        let (_streams, mut process) = agent.exec(to_run(script, arguments)).await.ok()?;
-        process.wait().await.ok()
+        let (_streams, mut process) = agent.exec(to_run(script, arguments)).await?;
+        process.wait().await.map_err(|error| Error::failed(doing, error))
     };
-    tokio::time::timeout(limit, Box::pin(run)).await.ok().flatten()
+    tokio::time::timeout(limit, Box::pin(run))
+        .await
+        .map_err(|_| Error::Timeout { doing: doing.into(), after: limit })?
 }
 
 /// Sets the clock of a guest that resumes from saved memory to the host's time, if it has an agent. Otherwise the clock
@@ -41,7 +47,7 @@ pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
     for _ in 0..ATTEMPTS {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         if let Some(agent) = agent()
-            && let Some(code) = run_script(&agent, SET_CLOCK, &[&now.to_string()], SCRIPT_TIMEOUT).await
+            && let Ok(code) = run_script(&agent, SET_CLOCK, &[&now.to_string()], SCRIPT_TIMEOUT).await
         {
             tracing::debug!(instance = %id, code, "set the clock of the guest");
             return;

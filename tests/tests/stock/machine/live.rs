@@ -59,9 +59,9 @@ pub(super) fn devices(bed: &Bed) {
     succeeds(bed, "[ $(ls /sys/class/net | grep -c ^enp) = 1 ]");
 }
 
-/// Makes the guest bind its next virtio device only some time after the mount point has been created.
+/// Makes the guest bind its next virtio device 10 s after the mount point has been created, as a busy guest does.
 const BIND_LATE: &str = "cd /sys/bus/virtio; echo 0 >drivers_autoprobe; (
-    until [ -d /srv/files ]; do sleep 1; done; sleep 2
+    until [ -d /srv/files ]; do sleep 1; done; sleep 10
     echo 1 >drivers_autoprobe; for device in $(ls devices); do echo $device >drivers_probe; done
 ) </dev/null >/dev/null 2>&1 &";
 
@@ -70,12 +70,18 @@ pub(super) fn directory(bed: &Bed) {
     let directory = bed.home().join("shared");
     std::fs::create_dir_all(&directory).unwrap();
     let source = format!("source={}", directory.display());
+    let add = ["config", "device", "add", "v1", "files", "disk", &source, "path=/srv/files"];
     guest(bed, BIND_LATE);
-    bed.run(&["config", "device", "add", "v1", "files", "disk", &source, "path=/srv/files"]);
+    bed.run(&add);
     guest(bed, "printf hello >/srv/files/note");
     assert_eq!(std::fs::read(directory.join("note")).unwrap(), b"hello");
     bed.run(&["config", "device", "remove", "v1", "files"]);
     succeeds(bed, "[ ! -e /srv/files/note ]");
+
+    bed.run(&["pause", "v1"]);
+    let error = bed.refused(&add);
+    assert!(error.contains("resume the VM first") && error.contains("not saved"), "{error}");
+    bed.run(&[if bed.lxc() { "start" } else { "resume" }, "v1"]);
 }
 
 /// Makes the volume `setup` of an ISO image. LXD's client can only use such volumes.
