@@ -29,9 +29,10 @@ pub(super) fn attach(owner: &Node, name: &str, kind: Kind) -> Result<()> {
 pub(super) fn write(kind: Kind) -> String {
     let file = match kind {
         Kind::Container => "/data/count",
-        Kind::VirtualMachine => "/dev/sdb",
+        // By serial number: the guest probes its disks in parallel, so their names can change at every boot.
+        Kind::VirtualMachine => "/dev/${disk:=$(grep -l incus_data /sys/block/sd*/device/vpd_pg80 | cut -d/ -f4)}",
     };
-    format!("echo $n $run | dd of={file} bs={SECTOR} seek=$n conv=sync,notrunc,fsync 2> /dev/null || exit")
+    format!("file={file}; echo $n $run | dd of=$file bs={SECTOR} seek=$n conv=sync,notrunc,fsync 2> /dev/null || exit")
 }
 
 /// The file with these lines on a member; `None` if the instance with this id has no such volume.

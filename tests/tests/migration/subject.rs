@@ -16,6 +16,7 @@ use crate::migration::{attached, live, vm};
 
 /// How much of a file is read to find its last line.
 const TAIL: u64 = 4096;
+const UUID_LENGTH: usize = 36;
 /// Time between two looks at what it writes. Each copy stays for longer than that when it has ended.
 const POLL: Duration = Duration::from_millis(5);
 /// How long leftovers may stay: members look for them every 30 seconds.
@@ -71,7 +72,9 @@ impl<'a> Subject<'a> {
         };
         let tail = tail(&file).ok()?;
         let whole = &tail[..=tail.rfind('\n')?];
-        whole.lines().rev().find_map(|line| line.strip_prefix(mark)).map(str::to_owned)
+        // A killed VM can leave part of a line, which the output of its next boot continues.
+        let is_complete = |line: &&str| line.split_once(' ').is_some_and(|(_, run)| run.len() == UUID_LENGTH);
+        whole.lines().rev().filter_map(|line| line.strip_prefix(mark)).find(is_complete).map(str::to_owned)
     }
 
     /// Follows what it saves on these nodes until that is `over`. Returns the first line that it sees, and the last one of each
