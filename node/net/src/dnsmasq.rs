@@ -12,6 +12,7 @@ pub(crate) mod lease;
 mod lines;
 mod process;
 mod release;
+mod search;
 
 use std::{io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
@@ -32,6 +33,7 @@ use process::Daemon;
 const HOSTS: &str = "hosts";
 const NAMES: &str = "names";
 const OPTIONS: &str = "options";
+const TAGS: &str = "tags";
 /// Names of the guests of all hosts, and those of them that dnsmasq has loaded.
 const ALL_NAMES: &str = "names.all";
 const ALL_LOADED: &str = "names.loaded";
@@ -58,7 +60,7 @@ pub(crate) async fn ensure(
     state.write(HOSTS, &hosts.leases)?;
     state.write(NAMES, &hosts.names)?;
     if spec.span.is_some() {
-        state.write(OPTIONS, &hosts::options(spec))?;
+        state.write(OPTIONS, &hosts.options)?;
         if !state.path(ALL_NAMES).exists() {
             state.write(ALL_NAMES, "")?;
         }
@@ -96,6 +98,7 @@ pub(crate) async fn ensure(
         state.write(LEASES, &left)?;
     }
     state.forget(LOADED)?;
+    write_tags(state, spec)?;
     let run =
         |(args, tag): (Vec<String>, String)| runner.run(Invocation::new(argv::PROGRAM).args(args).env(argv::TAG, tag));
     let mut done = Ok(());
@@ -182,11 +185,16 @@ pub(crate) fn leases(state: &State) -> Result<Vec<lease::Lease>, Error> {
     Ok(lease::parse(&state.read(LEASES)?.unwrap_or_default()))
 }
 
+/// Writes the file that dnsmasq reads at its start, also with `--test`.
+fn write_tags(state: &State, spec: &BridgeSpec) -> Result<(), Error> {
+    if spec.span.is_some() { state.write(TAGS, &search::tags()) } else { Ok(()) }
+}
+
 /// `lines` is the file with the lines of the user.
 fn files(state: &State, lines: Option<&str>) -> Files {
     let (pid, leases, hosts, names) = (state.path(PID), state.path(LEASES), state.path(HOSTS), state.path(NAMES));
-    let (all_names, options) = (state.path(ALL_NAMES), state.path(OPTIONS));
-    Files { pid, leases, hosts, names, all_names, options, lines: lines.map(|file| state.path(file)) }
+    let (all_names, options, tags) = (state.path(ALL_NAMES), state.path(OPTIONS), state.path(TAGS));
+    Files { pid, leases, hosts, names, all_names, options, tags, lines: lines.map(|file| state.path(file)) }
 }
 
 async fn find(state: &State, bridge: &IfName) -> Result<Vec<Daemon>, Error> {

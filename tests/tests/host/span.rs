@@ -101,6 +101,8 @@ fn connects(bed: &Testbed) {
 fn names(bed: &Testbed) {
     let first = &bed.nodes[0];
     let a = address(&first.api(), "a");
+    let dnsmasq = || std::fs::read_to_string(first.dir.join("networks/basaltbr0/dnsmasq.pid")).unwrap();
+    let before = dnsmasq();
     run(bed, "config device add a data nic network=basaltbr0 name=eth1");
     run(bed, "project create blue -c features.profiles=false -c features.images=false");
     run(bed, "create busybox b --project blue");
@@ -113,7 +115,11 @@ fn names(bed: &Testbed) {
     let own = leases(bed, "b").into_iter().find(|ip| *ip != other && ip.contains('.')).unwrap();
     soon("a short name is in the tenant's project", || resolves("b", &own));
     assert!(resolves("a.basalt", &a));
-    run(bed, "delete --force b tenant --project blue");
+    run(bed, "rename b db --project blue");
+    soon("the new name resolves", || resolves("db", &own));
+    assert_eq!(dnsmasq(), before, "dnsmasq has not survived a reload after the tenant's DHCP request");
+    assert!(!exec(first, "a", "cat /etc/resolv.conf").contains("blue"));
+    run(bed, "delete --force db tenant --project blue");
     run(bed, "config device remove a data");
 }
 

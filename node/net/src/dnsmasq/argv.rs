@@ -20,6 +20,7 @@ pub(super) struct Files {
     pub(super) names: PathBuf,
     pub(super) all_names: PathBuf,
     pub(super) options: PathBuf,
+    pub(super) tags: PathBuf,
     /// Lines of the user.
     pub(super) lines: Option<PathBuf>,
 }
@@ -87,7 +88,10 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
             "--quiet-dhcp6".to_owned(),
             "--quiet-ra".to_owned(),
         ]);
-        args.extend(spec.span.as_ref().map(|_| format!("--dhcp-optsfile={}", files.options.display())));
+        if spec.span.is_some() {
+            args.push(format!("--dhcp-optsfile={}", files.options.display()));
+            args.push(format!("--conf-file={}", files.tags.display()));
+        }
         if !spec.dns_client_names {
             // Only we name clients: otherwise one could take over the name of another.
             args.push("--dhcp-ignore-names".to_owned());
@@ -198,7 +202,8 @@ mod tests {
         let file = |name: &str| PathBuf::from("/s").join(name);
         let (pid, leases, hosts, names) = (file("pid"), file("leases"), file("hosts"), file("names"));
         let lines = (!spec.dnsmasq.is_empty()).then(|| file("lines"));
-        let files = Files { pid, leases, hosts, names, all_names: file("all"), options: file("options"), lines };
+        let [all_names, options, tags] = ["all", "options", "tags"].map(file);
+        let files = Files { pid, leases, hosts, names, all_names, options, tags, lines };
         args(spec, &files, "dnsmasq").join("\n")
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::lease::Lease;
+use super::{lease::Lease, search};
 use crate::{BridgeSpec, DnsName, HwAddr, StaticLease};
 
 /// Content of the files with clients.
@@ -13,6 +13,8 @@ pub(super) struct Hosts {
     pub(super) leases: String,
     /// For `--addn-hosts`: names that cannot belong to a lease. dnsmasq takes only the first label of those with dots.
     pub(super) names: String,
+    /// For `--dhcp-optsfile`.
+    pub(super) options: String,
 }
 
 impl Hosts {
@@ -30,24 +32,23 @@ impl Hosts {
             let ipv4 = lease.ipv4.map(IpAddr::V4).filter(|ip| assign(*ip));
             let ipv6 = lease.ipv6.map(IpAddr::V6).filter(|ip| assign(*ip));
             let short = lease.hostname.as_ref().filter(|name| !name.as_str().contains('.') && !is_option(name));
-            let tag = subdomain(spec, lease);
             // dnsmasq ignores a line with an address of one family only when it serves the other, so that one gets its
             // own. The last line that fits counts.
             if spec.ipv4.is_some() && spec.ipv6.is_some() && ipv4.is_some() != ipv6.is_some() {
-                leases += &line(lease.mac, tag, [None, None], short);
+                leases += &line(lease.mac, [None, None], short);
             }
-            leases += &line(lease.mac, tag, [ipv4, ipv6], short);
+            leases += &line(lease.mac, [ipv4, ipv6], short);
             if let (Some(name), None, Some(domain)) = (&lease.hostname, short, &spec.dns_domain) {
                 let addresses = ipv4.or_else(|| held.get(&lease.mac).copied()).into_iter().chain(ipv6);
                 names.extend(addresses.map(|ip| format!("{ip} {name}.{domain}\n")));
             }
         }
-        Self { leases, names }
+        Self { leases, names, options: search::options(spec) }
     }
 
     /// Everything that dnsmasq has to read again if it changes.
     pub(super) fn text(&self) -> String {
-        format!("{}{}", self.leases, self.names)
+        format!("{}{}{}", self.leases, self.names, self.options)
     }
 
     /// The hardware addresses that dnsmasq knew from an earlier `text`, and that are gone since.
@@ -65,25 +66,6 @@ impl Hosts {
     pub(super) fn given_names(&self) -> BTreeSet<&str> {
         self.leases.lines().filter_map(given_name).collect()
     }
-}
-
-/// Returns the part of a client's name that it searches before the bridge's domain: `blue` for `web.blue`. Otherwise `db`
-/// would mean an instance of another project to it.
-fn subdomain<'a>(spec: &BridgeSpec, lease: &'a StaticLease) -> Option<&'a str> {
-    let (_, rest) = lease.hostname.as_ref()?.as_str().split_once('.')?;
-    (spec.span.is_some() && spec.dns_search.is_empty()).then_some(rest)
-}
-
-/// Returns the content for `--dhcp-optsfile`. It changes only together with the static leases or the domain.
-pub(super) fn options(spec: &BridgeSpec) -> String {
-    let Some(domain) = &spec.dns_domain else { return String::new() };
-    let all: BTreeSet<&str> = spec.static_leases.iter().filter_map(|lease| subdomain(spec, lease)).collect();
-    let lines = |own| {
-        format!(
-            "tag:in-{own},option:domain-name,{own}.{domain}\ntag:in-{own},option:domain-search,{own}.{domain},{domain}\n"
-        )
-    };
-    all.into_iter().map(lines).collect()
 }
 
 fn macs<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<HwAddr> {
@@ -104,13 +86,12 @@ fn is_option(name: &DnsName) -> bool {
     number.bytes().all(|b| b.is_ascii_digit()) || matches!(name, "ignore" | "infinite")
 }
 
-fn line(mac: HwAddr, tag: Option<&str>, addresses: [Option<IpAddr>; 2], name: Option<&DnsName>) -> String {
+fn line(mac: HwAddr, addresses: [Option<IpAddr>; 2], name: Option<&DnsName>) -> String {
     let addresses = addresses.into_iter().flatten().map(|ip| match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
     });
-    let parts =
-        tag.map(|tag| format!("set:in-{tag}")).into_iter().chain(addresses).chain(name.map(ToString::to_string));
+    let parts = addresses.chain(name.map(ToString::to_string));
     let parts: Vec<String> = [mac.to_string()].into_iter().chain(parts).collect();
     parts.join(",") + "\n"
 }
@@ -147,7 +128,10 @@ mod tests {
             lease(3, None, None, None),
         ]);
         let expected = "00:16:3e:00:00:01,db\n00:16:3e:00:00:02,10.1.2.9,[fd00:1::9],web\n00:16:3e:00:00:03\n";
-        assert_eq!(Hosts::new(&spec, &[]), Hosts { leases: expected.into(), names: String::new() });
+        assert_eq!(
+            Hosts::new(&spec, &[]),
+            Hosts { leases: expected.into(), names: String::new(), options: String::new() }
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use basalt_model::keys::bridge::RAW_DNSMASQ;
 use basalt_runtime::{CommandRunner, Invocation};
 
-use super::{argv, files};
+use super::{argv, files, write_tags};
 use crate::{BridgeSpec, Error, state::State};
 
 const GIVEN: &str = "lines.given";
@@ -38,6 +38,7 @@ pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: 
         state.forget(BLAMED)?;
     }
     state.write(GIVEN, given)?;
+    write_tags(state, spec)?;
     let args = argv::args(spec, &files(state, Some(GIVEN)), "root");
     if let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await {
         // dnsmasq names the line, and then our file.

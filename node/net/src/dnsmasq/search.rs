@@ -1,0 +1,38 @@
+//! Search domains of single clients: `web.blue` searches `blue` before the bridge's domain. Otherwise `db` would mean an
+//! instance of another project to it.
+//!
+//! dnsmasq selects DHCP options by tags. The hosts file must not set any: dnsmasq 2.90 crashes on SIGHUP after it has served
+//! such a client. Other tags change only with a restart, which interrupts DNS. So a constant file gives each client one tag
+//! per byte of its MAC address, and an option requires all six.
+
+use std::collections::BTreeSet;
+
+use crate::{BridgeSpec, StaticLease};
+
+const MAC_BYTES: usize = 6;
+
+fn tag(index: usize, byte: u8) -> String {
+    format!("mac{index}-{byte:02x}")
+}
+
+/// Returns the configuration file that sets the tags.
+pub(super) fn tags() -> String {
+    let line = |index: usize, byte: u8| {
+        let (before, after) = ("*:".repeat(index), ":*".repeat(MAC_BYTES - 1 - index));
+        format!("dhcp-mac=set:{},{before}{byte:02x}{after}\n", tag(index, byte))
+    };
+    (0..MAC_BYTES).flat_map(|index| (0..=u8::MAX).map(move |byte| line(index, byte))).collect()
+}
+
+/// Returns the content for `--dhcp-optsfile`, in a stable order.
+pub(super) fn options(spec: &BridgeSpec) -> String {
+    let domain = spec.dns_domain.as_ref().filter(|_| spec.span.is_some() && spec.dns_search.is_empty());
+    let Some(domain) = domain else { return String::new() };
+    let lines = |lease: &StaticLease| {
+        let (_, own) = lease.hostname.as_ref()?.as_str().split_once('.')?;
+        let tags = lease.mac.0.into_iter().enumerate().map(|(index, byte)| format!("tag:{}", tag(index, byte)));
+        let tags = tags.collect::<Vec<_>>().join(",");
+        Some(format!("{tags},option:domain-name,{own}.{domain}\n{tags},option:domain-search,{own}.{domain},{domain}\n"))
+    };
+    spec.static_leases.iter().filter_map(lines).collect::<BTreeSet<_>>().into_iter().collect()
+}
