@@ -318,6 +318,29 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
 }
 
 #[tokio::test]
+async fn a_copy_keeps_its_own_volume_on_another_member() {
+    const COPY: &str = "/1.0/instances/trial";
+    let world = World::of(2).await;
+    let client = world.client();
+    for (name, member) in [("pgdata", "node1"), ("own", "node2")] {
+        client.post(&format!("{VOLUMES}?target={member}"), json!({"name": name})).await.ok();
+    }
+    let body = json!({"name": "db", "source": {"type": "none"}, "devices": {"data": mount("pgdata")}});
+    client.done(client.post(&format!("{INSTANCES}?target=node1"), body).await).await;
+    client.done(client.post("/1.0/instances/db/snapshots", json!({"name": "s0"})).await).await;
+    let (source, own) = (json!({"type": "copy", "source": "db", "refresh": true}), json!({"data": mount("own")}));
+    let copy = json!({"name": "trial", "source": source, "devices": own});
+    client.done(client.post(&format!("{INSTANCES}?target=node2"), copy).await).await;
+
+    client.patch("/1.0/instances/db", json!({"config": {"user.new": "1"}})).await.ok();
+    client.done(client.post(INSTANCES, json!({"name": "trial", "source": source})).await).await;
+    let refreshed = client.get(COPY).await.ok();
+    assert_eq!((&refreshed["devices"], &refreshed["config"]["user.new"]), (&own, &json!("1")));
+    client.done(client.put(COPY, json!({"restore": "s0"})).await).await;
+    assert_eq!(client.get(COPY).await.ok()["devices"], own);
+}
+
+#[tokio::test]
 async fn a_writable_host_path_is_never_shared_silently() {
     let world = with_target(1).await;
     let client = world.client();

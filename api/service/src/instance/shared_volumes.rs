@@ -179,13 +179,15 @@ fn writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> 
     names(instance, view.instances.values().filter(|other| other.project == instance.project).filter(writes))
 }
 
-/// Returns the volumes that the devices of an instance mean on its member, or on any if it has none yet.
+/// Returns the volumes that the devices of an instance mean on its member, or else on any. The devices of a copy's source
+/// may mean volumes of another member.
 fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let mut all = Vec::new();
     for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
-        let named = view.volumes_named(&disk.pool, &instance.project, &disk.volume);
-        let meant = named.filter(|found| owner.is_none_or(|owner| found.owner == owner));
+        let named = || view.volumes_named(&disk.pool, &instance.project, &disk.volume);
+        let owner = owner.filter(|owner| named().any(|found| found.owner == *owner));
+        let meant = named().filter(|found| owner.is_none_or(|owner| found.owner == owner));
         all.extend(meant.map(|found| (device.clone(), found)));
     }
     all
