@@ -13,7 +13,8 @@ use std::time::Duration;
 use axum::extract::ws::{Message, WebSocket};
 use basalt_model::InstanceId;
 use basalt_service::{Spawner, detached};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::future::join_all;
+use futures_util::{SinkExt, StreamExt, TryFutureExt};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +35,8 @@ pub(crate) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
 const VANISHED: i32 = 129;
 /// Time that a killed program may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
+/// Limits the delay for a client without a control socket that does not close its output sockets.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sockets of one program.
 pub(crate) struct Sockets {
@@ -116,14 +119,17 @@ pub(crate) async fn run(
         }
     };
     let gone = withdrawn.child_token();
-    let orders = control(sockets.control, gone.clone());
+    let has_control = CancellationToken::new();
+    let attached = has_control.clone();
+    let orders = control(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
     let exited = CancellationToken::new();
-    let mut streams = Streams { spawner, withdrawn, gone: gone.clone(), exited: exited.clone(), outputs: Vec::new() };
+    let (outputs, closes) = (Vec::new(), Vec::new());
+    let mut streams = Streams { spawner, withdrawn, gone: gone.clone(), exited: exited.clone(), outputs, closes };
     streams.start(io, data)?;
     let code = supervise(process, orders, &gone).await;
     exited.cancel();
     // Output first, then the barriers and closes, then the end of the operation: clients wait for all three.
-    streams.finished().await;
+    streams.finished(&has_control).await;
     code
 }
 
@@ -157,6 +163,8 @@ struct Streams {
     /// Cancelled when the program has exited.
     exited: CancellationToken,
     outputs: Vec<oneshot::Receiver<()>>,
+    /// Each completes when the client has closed an output socket.
+    closes: Vec<oneshot::Receiver<()>>,
 }
 
 impl Streams {
@@ -249,8 +257,11 @@ impl Streams {
         // pylxd discards the output that it has not read when the operation ends.
         let ack = CancellationToken::new();
         let reader = socket::read_ack(stream, ack.clone());
+        let (closed, close) = oneshot::channel();
+        self.closes.push(close);
         self.spawn("exec output socket", async move {
             reader.await;
+            let _ = closed.send(());
             if !known.is_cancelled() {
                 lost.cancel();
             }
@@ -265,10 +276,11 @@ impl Streams {
     }
 
     /// Waits until the client has received all output.
-    async fn finished(self) {
-        for output in self.outputs {
-            let _ = output.await;
-        }
+    async fn finished(self, has_control: &CancellationToken) {
+        join_all(self.outputs).await;
+        // When the operation ends, pylxd closes the sockets that its reading thread still has. If that thread is writing its
+        // pong, this corrupts the TLS session. Clients with a control socket, unlike pylxd, may close only after the end.
+        has_control.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.closes))).await;
     }
 }
 
@@ -289,7 +301,10 @@ async fn forward_terminal(from: &mut socket::Stream, to: &Fd) -> Ended {
 }
 
 /// Reads a control socket once it attaches. Cancels `gone` when the socket closes.
-pub(crate) fn control(socket: oneshot::Receiver<WebSocket>, gone: CancellationToken) -> mpsc::Receiver<Order> {
+pub(crate) fn control(
+    socket: impl Future<Output = Result<WebSocket, oneshot::error::RecvError>> + Send + 'static,
+    gone: CancellationToken,
+) -> mpsc::Receiver<Order> {
     let (orders, receiver) = mpsc::channel(16);
     let reading = async move {
         let Ok(socket) = socket.await else { return };

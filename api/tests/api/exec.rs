@@ -123,6 +123,18 @@ async fn a_client_that_reads_after_the_end_of_the_operation_gets_the_output() {
 }
 
 #[tokio::test]
+async fn a_client_without_a_control_socket_gets_time_to_close_its_outputs() {
+    let world = World::of(1).await;
+    world.create("c1", true).await;
+    let run = Running::start(world.client(), pipes(&["cat"])).await;
+    let (mut stdin, _stdout, _stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let begun = tokio::time::Instant::now();
+    stdin.send(Message::text("")).await.unwrap();
+    assert_eq!(run.code().await, 0);
+    assert!(begun.elapsed() >= Duration::from_millis(250));
+}
+
+#[tokio::test]
 async fn codes_of_signals_and_of_what_is_not_there() {
     let world = World::of(1).await;
     world.create("c1", true).await;
