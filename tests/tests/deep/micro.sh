@@ -92,6 +92,10 @@ jail() {
     incus delete v2
 }
 
+counts_writes() {
+    basalt query /1.0/metrics | grep "disk_written_bytes_total{.*name=\"$1\".*} [1-9]"
+}
+
 life() {
     step "it runs on without its agent, and follows changes"
     local boot
@@ -107,7 +111,8 @@ life() {
     incus config set v1 limits.memory=192MiB
     incus config device set v1 root size=600MiB
     soon inside v1 "grep -qx $((600 * 2048)) /sys/block/vda/size"
-    basalt query /1.0/metrics | grep -q 'disk_written_bytes_total{.*name="v1".*} [1-9]'
+    inside v1 'echo written >/written && sync'
+    soon counts_writes v1
 
     step "a device that is removed is found again"
     inside v1 'cd /sys/bus/pci && echo 1 >devices/0000:00:01.0/remove && echo 1 >rescan'
