@@ -4,7 +4,10 @@
 
 use basalt_storage::btrfs::stream::{Attribute, Stream};
 
-libfuzzer_sys::fuzz_target!(|input: (u8, Vec<(u8, &[u8])>, &[u8])| {
+/// The kind of a command, and its attributes.
+type Command<'a> = (u8, &'a [u8]);
+
+libfuzzer_sys::fuzz_target!(|input: (u8, Vec<Command<'_>>, &[u8])| {
     let (version, commands, rest) = input;
     let mut bytes = [&b"btrfs-stream\0"[..], &[version % 4, 0, 0, 0]].concat();
     for (kind, attributes) in commands {
