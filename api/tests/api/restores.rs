@@ -338,6 +338,12 @@ async fn a_copy_keeps_its_own_volume_on_another_member() {
     assert_eq!((&refreshed["devices"], &refreshed["config"]["user.new"]), (&own, &json!("1")));
     client.done(client.put(COPY, json!({"restore": "s0"})).await).await;
     assert_eq!(client.get(COPY).await.ok()["devices"], own);
+
+    client.done(client.put(COPY, json!({"profiles": ["default"]})).await).await;
+    let answer = client.post(INSTANCES, json!({"name": "trial", "source": source})).await;
+    let reported = warnings(&answer);
+    client.done(answer).await;
+    assert!(reported.contains("Give trial its own device data") && !reported.contains("shares"), "{reported}");
 }
 
 #[tokio::test]

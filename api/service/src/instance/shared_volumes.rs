@@ -92,11 +92,18 @@ struct Shared {
     /// The volume or host path.
     what: String,
     users: String,
+    /// Whether the volume is on another member, so that the instance cannot attach it.
+    is_remote: bool,
 }
 
 impl Shared {
     fn warning(&self, Instance { name, .. }: &Instance) -> String {
-        let Shared { device, what, users } = self;
+        let Shared { device, what, users, is_remote } = self;
+        if *is_remote {
+            return format!(
+                "{what} is in use by {users} on another member. Give {name} its own device {device}, or one of type none"
+            );
+        }
         format!(
             "{name} shares {what} with {users}. If they must not use the same data, replace device {device} before you start \
              {name}"
@@ -109,10 +116,16 @@ fn shared(view: &StateView, instance: &Instance) -> Vec<Shared> {
     let writable = volumes(view, instance).into_iter().filter(|(_, found)| found.content != Content::Iso);
     let of_volumes = writable.filter_map(|(device, found)| {
         let what = format!("storage volume {}/{}", found.pool, found.name);
-        Some(Shared { device, what, users: users(view, instance, found)? })
+        let is_remote = instance.placement.owner().is_some_and(|(node, _)| node != found.owner);
+        Some(Shared { device, what, users: users(view, instance, found)?, is_remote })
     });
     let of_paths = host_paths(view, instance).into_iter().filter_map(|(device, path)| {
-        Some(Shared { device, what: format!("host path {path}"), users: writers(view, instance, &path)? })
+        Some(Shared {
+            device,
+            what: format!("host path {path}"),
+            users: writers(view, instance, &path)?,
+            is_remote: false,
+        })
     });
     of_volumes.chain(of_paths).collect()
 }
@@ -143,7 +156,7 @@ pub(crate) fn keep_own(
     let theirs = view.expanded_devices(&copy.project, spec);
     let (mut kept, mut warnings) = (Vec::new(), Vec::new());
     for one in newly_shared(view, copy, spec) {
-        let Shared { device, what, users } = &one;
+        let Shared { device, what, users, .. } = &one;
         let path = theirs.get(device).and_then(|properties| disk::PATH.text(properties));
         let at_path = |own: &Map| path.is_some_and(|path| disk::PATH.text(own).map(Path::new) == Some(Path::new(path)));
         let own = present.iter().find(|(_, own)| at_path(own)).or_else(|| present.get_key_value(device));
@@ -169,7 +182,7 @@ pub(crate) fn keep_apart(view: &StateView, copy: &Instance, spec: &mut Spec) -> 
         detach(view, &copy.project, spec, &one.device);
     }
     let warning =
-        |Shared { device, what, users }| format!("device {device} was not restored: {what} is in use by {users}");
+        |Shared { device, what, users, .. }| format!("device {device} was not restored: {what} is in use by {users}");
     all.into_iter().map(warning).collect()
 }
 
