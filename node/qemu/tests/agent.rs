@@ -8,8 +8,10 @@ use std::time::Duration;
 use basalt_driver::{FirmwareKind, GuestAccess, GuestIo, GuestSpec, InstanceDriver, State, testing};
 use basalt_model::InstanceId;
 use basalt_qemu::QemuDriver;
+use basalt_runtime::spawn;
 use basalt_vm::agent::{self, Agent, Keys, Transport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -97,6 +99,33 @@ pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, gu
     }
     drop(stdin);
     assert_eq!(timeout(Duration::from_secs(60), process.wait()).await.unwrap().unwrap(), 0);
+}
+
+/// Checks that a program runs exactly once if one of its websockets comes later than the 5 s that the agent waits for them.
+pub(crate) async fn runs_a_program_despite_a_late_connection(bed: &TestBed, guest: &GuestSpec) {
+    let (socket, proxy) = (bed.log(guest.id, "vsock/guest"), bed.directory.path().join("proxy"));
+    // The kernel's vsock has no socket to put a proxy in front of.
+    if !socket.exists() {
+        return;
+    }
+    let listener = UnixListener::bind(&proxy).unwrap();
+    let _proxy = spawn("proxy", async move {
+        let mut connections = Vec::new();
+        while let Ok((mut caller, _)) = listener.accept().await {
+            // The first connection creates the operation.
+            let delay = Duration::from_secs(if connections.len() == 1 { 6 } else { 0 });
+            let socket = socket.clone();
+            connections.push(spawn("proxy connection", async move {
+                sleep(delay).await;
+                tokio::io::copy_bidirectional(&mut caller, &mut UnixStream::connect(socket).await?).await
+            }));
+        }
+    });
+    let keys = Keys::load_or_make(&guest.vm().unwrap().state).unwrap();
+    let agent = Agent::new(guest.id, Transport::Program(proxy), &keys).unwrap();
+    let script = "echo >>/run/runs; exit $(wc -l </run/runs)";
+    let (_io, mut process) = agent.exec(testing::request(&["sh", "-c", script])).await.unwrap();
+    assert_eq!(process.wait().await.unwrap(), 1);
 }
 
 /// Checks that a guest gets another vsock device if it has missed one.

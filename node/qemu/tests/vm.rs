@@ -228,6 +228,7 @@ async fn a_vm_from_start_to_end() {
     assert!(links.iter().any(|link| link.mac == Some(guest.nics[0].mac) && link.mtu == 1400), "{links:?}");
     agent::serves(&bed, &driver, &guest).await;
     agent::keeps_its_connections(&bed, &driver, &guest).await;
+    agent::runs_a_program_despite_a_late_connection(&bed, &guest).await;
 
     devices_change(&bed, &driver, &guest).await;
     directories_change(&bed, &driver, &guest).await;

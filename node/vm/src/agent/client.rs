@@ -31,7 +31,7 @@ use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_tungstenite::tungstenite::{self, protocol::WebSocketConfig};
 
 use super::error::Error;
 use super::keys::{Identity, Keys, NAME};
@@ -44,6 +44,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_ANSWER: usize = 1 << 20;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
 const MAX_MESSAGE: usize = 4 << 20;
+/// What an agent answers for a websocket of an operation that has ended, and of one that it has removed.
+const EXPIRED: [StatusCode; 2] = [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::NOT_FOUND];
 
 type Stream = TlsStream<UnixStream>;
 /// The sender of requests, and the connection that must be polled for them to make progress.
@@ -151,7 +153,11 @@ impl Client {
                 WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE)).max_frame_size(Some(MAX_MESSAGE));
             let address = format!("ws://{NAME}{path}");
             let opened = tokio_tungstenite::client_async_with_config(address, self.open().await?, Some(config));
-            Ok(Box::pin(opened).await.map_err(|e| Error::failed("attach to a process", e))?.0)
+            match Box::pin(opened).await {
+                Ok((socket, _)) => Ok(socket),
+                Err(tungstenite::Error::Http(response)) if EXPIRED.contains(&response.status()) => Err(Error::Expired),
+                Err(error) => Err(Error::failed("attach to a process", error)),
+            }
         };
         with_deadline(deadline, "attach to a process", opened).await
     }

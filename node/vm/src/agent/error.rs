@@ -16,6 +16,9 @@ pub enum Error {
     /// The connection broke, or the answer is invalid.
     #[error("{doing}: no valid response from the guest agent")]
     Failed { doing: String, source: BoxError },
+    /// The agent no longer waits for the websockets of a process, and has not started it.
+    #[error("the guest was too slow to start the command: try again when it has more CPU time")]
+    Expired,
     /// The agent's own message.
     #[error("{0}")]
     Refused(String),
@@ -34,12 +37,14 @@ impl Error {
         match self {
             Error::Absent => basalt_driver::Error::NoAgent { id },
             Error::Refused(why) => basalt_driver::Error::Unsupported(why),
-            Error::Timeout { .. } | Error::Failed { .. } | Error::Host { .. } => basalt_driver::Error::Step {
-                id,
-                doing: "ask the agent",
-                detail: chain(&self),
-                source: Some(Box::new(self)),
-            },
+            Error::Timeout { .. } | Error::Failed { .. } | Error::Expired | Error::Host { .. } => {
+                basalt_driver::Error::Step {
+                    id,
+                    doing: "ask the agent",
+                    detail: chain(&self),
+                    source: Some(Box::new(self)),
+                }
+            }
         }
     }
 }

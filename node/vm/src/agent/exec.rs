@@ -17,6 +17,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{Task, chain, spawn};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::CALL_TIMEOUT;
 use super::client::{Client, WebSocket};
@@ -35,6 +36,8 @@ const FINAL: u16 = 200;
 /// Delays between polls of an operation whose process has ended: output may still be in transit.
 const FIRST_POLL: Duration = Duration::from_millis(20);
 const LAST_POLL: Duration = Duration::from_secs(1);
+/// Delay between attempts to start a process.
+const RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Serialize)]
 struct Post<'a> {
@@ -99,24 +102,45 @@ impl EndedOperation {
     }
 }
 
+/// A process that the agent has started.
+struct Attached {
+    operation: Operation,
+    io: GuestIo,
+    streams: Streams,
+    control: WebSocket,
+}
+
+/// Creates an operation, and opens its websockets. The agent starts the process once it has all of them.
+async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Error> {
+    let operation: Operation = client.post("/1.0/exec", post(request)?, CALL_TIMEOUT).await?;
+    let socket = |name| operation.attach(client, name);
+    let (streams, control) = match request.terminal {
+        Some(_) => {
+            let (control, terminal) = tokio::try_join!(socket("control"), socket("0"))?;
+            (Streams::terminal(terminal), control)
+        }
+        None => {
+            let (control, stdin, stdout, stderr) =
+                tokio::try_join!(socket("control"), socket("0"), socket("1"), socket("2"))?;
+            (Streams::pipes([stdin, stdout, stderr]), control)
+        }
+    };
+    let (io, streams) = streams.map_err(pipe_error)?;
+    Ok(Attached { operation, io, streams, control })
+}
+
 pub(super) async fn start(
     id: InstanceId,
     client: &Client,
     request: ExecRequest,
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-    let operation: Operation = client.post("/1.0/exec", post(&request)?, CALL_TIMEOUT).await?;
-    let socket = |name| operation.attach(client, name);
-    let (io, streams, control) = match request.terminal {
-        Some(_) => {
-            let (control, terminal) = tokio::try_join!(socket("control"), socket("0"))?;
-            let (io, streams) = Streams::terminal(terminal).map_err(pipe_error)?;
-            (io, streams, control)
-        }
-        None => {
-            let (control, stdin, stdout, stderr) =
-                tokio::try_join!(socket("control"), socket("0"), socket("1"), socket("2"))?;
-            let (io, streams) = Streams::pipes([stdin, stdout, stderr]).map_err(pipe_error)?;
-            (io, streams, control)
+    let deadline = Instant::now() + CALL_TIMEOUT;
+    let Attached { operation, io, streams, control } = loop {
+        match attach(client, &request).await {
+            // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
+            // accept them. The process has not started then, so another attempt does not run it twice.
+            Err(Error::Expired) if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+            attached => break attached?,
         }
     };
     let (requests, receiver) = mpsc::channel(QUEUE);
@@ -144,7 +168,12 @@ async fn ended(client: &Client, operation: &str) -> Result<EndedOperation, Error
     let path = format!("/1.0/operations/{operation}");
     let mut pause = FIRST_POLL;
     loop {
-        let found: EndedOperation = client.get(&path, CALL_TIMEOUT).await?;
+        let found: EndedOperation = client.get(&path, CALL_TIMEOUT).await.map_err(|error| match error {
+            Error::Refused(why) => {
+                Error::Refused(format!("the guest agent no longer has the exit code, which it keeps for 5 s: {why}"))
+            }
+            error => error,
+        })?;
         if found.status_code >= FINAL {
             return Ok(found);
         }
