@@ -86,6 +86,8 @@ pub(crate) async fn ensure(
     {
         return Ok(());
     }
+    // Before the old process is stopped, which then keeps serving if the disk is full.
+    write_tags(state, spec)?;
     if !running.is_empty() {
         info!(%bridge, "restarting dnsmasq: its configuration changed");
         stop(state, bridge).await?;
@@ -98,7 +100,6 @@ pub(crate) async fn ensure(
         state.write(LEASES, &left)?;
     }
     state.forget(LOADED)?;
-    write_tags(state, spec)?;
     let run =
         |(args, tag): (Vec<String>, String)| runner.run(Invocation::new(argv::PROGRAM).args(args).env(argv::TAG, tag));
     let mut done = Ok(());

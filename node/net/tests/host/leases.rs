@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::time::{Duration, Instant};
 
-use basalt_net::{BridgeSpec, DnsName, HwAddr, StaticLease, netns_addresses};
+use basalt_net::{BridgeSpec, DnsName, HwAddr, Span, StaticLease, netns_addresses};
 
 use super::{MAC, name, spec};
 use crate::bed::{self, Guest, TestBed, in_namespace};
@@ -229,6 +229,28 @@ fn the_dnsmasq_of_a_moved_state_directory_is_replaced() {
         let host = after.host();
         host.ensure_bridge(&spec()).await.unwrap();
         assert_ne!(after.daemon("bas0").unwrap(), old);
+        host.remove_bridge(&name("bas0")).await.unwrap();
+    });
+}
+
+#[test]
+fn dnsmasq_keeps_running_if_the_files_for_its_restart_cannot_be_written() {
+    in_namespace(async || {
+        let bed = TestBed::new();
+        let host = bed.host();
+        host.ensure_bridge(&spec()).await.unwrap();
+        let old = bed.daemon("bas0").unwrap();
+        let span = Span { id: 1, own: "127.0.0.1:8443".into(), guest_prefix: "vhost", ..Span::default() };
+        let spanning = BridgeSpec { mac: Some(OTHER), span: Some(span), ..spec() };
+        // Fails the write of the largest file, as a disk does that is nearly full.
+        let obstacle = bed.dir().join("bas0/tags.new");
+        fs::create_dir(&obstacle).unwrap();
+        let error = host.ensure_bridge(&spanning).await.unwrap_err();
+        assert!(error.to_string().contains("tags"), "{error}");
+        assert_eq!(bed.daemon("bas0"), Some(old));
+        fs::remove_dir(obstacle).unwrap();
+        host.ensure_bridge(&spanning).await.unwrap();
+        assert_ne!(bed.daemon("bas0").unwrap(), old);
         host.remove_bridge(&name("bas0")).await.unwrap();
     });
 }
