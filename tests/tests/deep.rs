@@ -71,16 +71,22 @@ fn vms_get_cpu_models_in_a_vm() {
     hardware("models", Kind::Kvm).unwrap();
 }
 
-/// The tests of the module `monitor`, also where this host has no KVM.
+/// The tests of `basalt-vmm` that need KVM. The first tier runs the unit test among them if this host has KVM.
 #[test]
 #[ignore = "make deep"]
-fn tiny_guests_run_on_kvm_in_a_vm() {
+fn tiny_guests_run_on_kvm_here_and_in_a_vm() {
     require!(facility::emulation());
-    let files = &[std::env::current_exe().unwrap(), programs().join("basalt-vmm")];
-    let command = "BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture deep::monitor::";
+    let suites = std::env::current_exe().unwrap();
+    if facility::microvms().is_none() {
+        let output = host::run(&[&suites.to_string_lossy(), "--ignored", "deep::monitor::"]).unwrap();
+        assert!(output.contains("3 passed"), "{output}");
+    }
+    let files = &[suites, programs().join("basalt-vmm"), test_program("basalt_vmm").unwrap()];
+    let command = "BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture deep::monitor:: &&
+        /job/basalt_vmm-* --nocapture kvm::registers::";
     let output =
         vm::run(&Job { name: "monitor", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
-    assert!(output.contains("3 passed") && !output.contains("skipped: "), "{output}");
+    assert!(output.contains("3 passed") && output.contains("1 passed") && !output.contains("skipped: "), "{output}");
 }
 
 /// MicroVMs with Linux, with the stock clients: see the script.
@@ -208,9 +214,10 @@ fn conforms(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The program with the tests `name`, which no two crates have, built now if necessary.
+/// The program with the tests `name`, which no two crates have, or with the unit tests of the library `name`. It is built now if
+/// necessary.
 fn test_program(name: &str) -> Result<PathBuf> {
-    let arguments = ["test", "--workspace", "--no-run", "--test", name, "--message-format=json"];
+    let arguments = ["test", "--workspace", "--no-run", "--tests", "--message-format=json"];
     let built = host::cargo().args(arguments).stderr(Stdio::inherit()).output().context("run cargo")?;
     ensure!(built.status.success(), "the tests do not build");
     let built = String::from_utf8_lossy(&built.stdout);
