@@ -264,6 +264,11 @@ impl Drop for Testbed {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in &self.nodes {
+                if let Ok(switch) = node.switch() {
+                    eprintln!("---- switch of {} ----\n{}", node.name, switch.problems());
+                }
+            }
+            for node in &self.nodes {
                 eprintln!("---- log of {} ({}) ----\n{}", node.name, node.log().display(), node.log_tail(60));
             }
             if std::env::var_os("BASALT_TESTBED_KEEP").is_some() {

@@ -153,7 +153,9 @@ impl Switch {
     /// # Errors
     /// If they do not come up.
     pub fn up(&self) -> Result<()> {
-        self.site.daemon("ovs-vswitchd", "vswitchd", &[&self.connection()])?;
+        // Restarted after a crash, as by systemd on a real host, but not after SIGKILL. The userspace connection tracker of
+        // Open vSwitch 3.1.0 sometimes fails an assertion in `conn_update_state`.
+        self.site.daemon("ovs-vswitchd", "vswitchd", &["--monitor", &self.connection()])?;
         // After a restart, the link is already there.
         self.vsctl(&["--may-exist", "add-br", "br-phy", "--", "set", "bridge", "br-phy", "datapath_type=netdev"])?;
         self.vsctl(&["--may-exist", "add-port", "br-phy", "eth1"])?;
@@ -167,6 +169,22 @@ impl Switch {
     pub fn kill(&self) {
         self.site.kill("controller");
         self.site.kill("vswitchd");
+    }
+
+    /// Aborts the datapath, as a failed assertion does.
+    pub fn crash(&self) {
+        self.site.end("vswitchd", Signal::SIGABRT);
+    }
+
+    /// The last warnings and errors of the datapath and the controller.
+    pub(super) fn problems(&self) -> String {
+        let is_problem = |line: &&str| ["|WARN|", "|ERR|", "|EMER|"].iter().any(|level| line.contains(level));
+        let tails = ["vswitchd.log", "controller.log"].map(|name| {
+            let text = std::fs::read_to_string(self.site.file(name)).unwrap_or_default();
+            let lines: Vec<&str> = text.lines().filter(is_problem).collect();
+            lines[lines.len().saturating_sub(5)..].join("\n")
+        });
+        tails.join("\n")
     }
 
     /// Address of its database.
@@ -313,14 +331,18 @@ impl Site {
 
     /// Kills a program (`kill -9`), and waits for its end.
     fn kill(&self, name: &str) {
+        self.end(name, Signal::SIGKILL);
+    }
+
+    fn end(&self, name: &str, signal: Signal) {
         let file = self.dir.join(format!("{name}.pid"));
         let Some(pid) = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()) else { return };
-        let _ = signal::kill(Pid::from_raw(pid), Signal::SIGKILL);
+        // The process id may be reused. Removed first, as a restarted program writes a new file.
+        let _ = std::fs::remove_file(file);
+        let _ = signal::kill(Pid::from_raw(pid), signal);
         let ended = wait::until_true(name, Duration::from_secs(10), || Ok(!host::alive(pid)));
         if let Err(error) = ended {
             eprintln!("{error:#}");
         }
-        // The process id may be reused.
-        let _ = std::fs::remove_file(file);
     }
 }

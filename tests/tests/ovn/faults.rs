@@ -38,6 +38,11 @@ fn guests_do_not_notice_faults() {
     assert_eq!(second.switch().unwrap().bound().unwrap(), bound, "the same ports, bound once");
     let ports = world.ports();
     assert_eq!(ports.len(), 3, "{ports:?}");
+
+    // A switch that is restarted after a crash serves its guests again.
+    second.switch().unwrap().crash();
+    world.reaches("c1", v4[1]);
+    world.reaches("c2", world.gateways()[0]);
 }
 
 /// The chassis of a network's gateway dies.
