@@ -1,6 +1,6 @@
 //! Containers: start time compared with bare LXC on the same root and configuration, and creations per second.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::daemons::{Daemons, Throughput};
 use super::{Report, Sample, Target, in_parallel, repeats};
 use basalt_tests::api::Api;
-use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::testbed::{Node, Options, Testbed, sweep};
 use basalt_tests::{census, image, wait};
 
 /// Enough for a 99th percentile that is not the worst value.
@@ -43,17 +43,16 @@ pub(crate) fn starts(bed: &Testbed, rounds: usize) -> Result<[Sample; 2]> {
     let api = node.api();
     api.create("bench", "busybox", None, &Value::Null)?;
     api.act("bench", "start", false)?;
-    let config = config_of(node)?;
     let copy = bed.dir().join("bare.conf");
-    std::fs::copy(&config, &copy).context("copy the configuration")?;
+    std::fs::write(&copy, bare_config(node)?).context("copy the configuration")?;
     api.act("bench", "stop", true)?;
     let (mut ours, mut bare) = (Sample::default(), Sample::default());
     for round in 0..rounds {
         if round % 2 == 0 {
             ours.push_time(start_by_api(&api)?);
-            bare.push_time(start_by_lxc(node, &copy)?);
+            bare.push_time(start_by_lxc(bed, &copy)?);
         } else {
-            bare.push_time(start_by_lxc(node, &copy)?);
+            bare.push_time(start_by_lxc(bed, &copy)?);
             ours.push_time(start_by_api(&api)?);
         }
     }
@@ -61,9 +60,12 @@ pub(crate) fn starts(bed: &Testbed, rounds: usize) -> Result<[Sample; 2]> {
     Ok([ours, bare])
 }
 
-fn config_of(node: &Node) -> Result<PathBuf> {
+/// The configuration of the running guest, with other cgroups: the agent removes those of a stopped instance.
+fn bare_config(node: &Node) -> Result<String> {
     let id = census::of(node)?.guests.into_keys().next().context("a running guest")?;
-    Ok(node.dir.join("lxc").join(id).join("config"))
+    let config = std::fs::read_to_string(node.dir.join("lxc").join(&id).join("config"))?;
+    let rename = |line: &str| if line.starts_with("lxc.cgroup.dir") { line.replace(&id, BARE) } else { line.into() };
+    Ok(config.split_inclusive('\n').map(rename).collect())
 }
 
 /// Starts the container `bench`, and stops it again. Returns how long the start took.
@@ -75,7 +77,8 @@ fn start_by_api(api: &Api) -> Result<Duration> {
     Ok(took)
 }
 
-fn start_by_lxc(node: &Node, config: &Path) -> Result<Duration> {
+fn start_by_lxc(bed: &Testbed, config: &Path) -> Result<Duration> {
+    let node = &bed.nodes[0];
     let lxc = node.dir.join(BARE);
     std::fs::create_dir_all(&lxc).context("LXC's directory")?;
     let run = |program: &str, arguments: &[&str]| -> Result<()> {
@@ -91,7 +94,8 @@ fn start_by_lxc(node: &Node, config: &Path) -> Result<Duration> {
     let took = begun.elapsed();
     run("/usr/bin/lxc-stop", &["-k"])?;
     // The monitor removes the cgroups and the interface after `lxc-stop` has returned, and the next start needs their names.
-    let has_ended = || Ok(census::programs(node, BARE).is_empty());
+    // It leaves their parent, which each start must create, as on the other side.
+    let has_ended = || Ok(census::programs(node, BARE).is_empty() && sweep::remove_guest_cgroups(bed.dir()));
     wait::until_true("LXC has cleaned up", Duration::from_secs(60), has_ended)?;
     Ok(took)
 }

@@ -167,6 +167,13 @@ fn cgroups(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Removes the cgroups of guests that have no processes, and returns whether none is left.
+pub fn remove_guest_cgroups(dir: &Path) -> bool {
+    let guests = || cgroups(dir).into_iter().flat_map(|member| directories(&member));
+    guests().for_each(|guest| remove_cgroup(&guest));
+    guests().next().is_none()
+}
+
 fn remove_cgroup(directory: &Path) {
     for child in directories(directory) {
         remove_cgroup(&child);
