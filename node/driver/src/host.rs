@@ -11,6 +11,7 @@
 
 pub mod block;
 pub mod cgroup;
+mod interface;
 pub mod process;
 pub mod record;
 pub mod sockets;
@@ -30,17 +31,14 @@ use tokio::sync::Notify;
 use crate::{Error, GuestStatus};
 use record::{Directory, Stamp};
 
+pub use interface::interface_exists;
+
 /// Finds a program in the host's usual directories.
 pub fn find_program(name: &str) -> Option<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin", "/sbin"]
         .iter()
         .map(|directory| Path::new(directory).join(name))
         .find(|path| path.is_file())
-}
-
-/// Whether the host has a network interface of this name.
-pub fn interface_exists(name: &str) -> bool {
-    nix::net::if_::if_nametoindex(name).is_ok()
 }
 
 /// The host's boot id, which changes with every boot.

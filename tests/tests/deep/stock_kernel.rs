@@ -20,6 +20,30 @@ fn a_container_is_confined_and_has_vlans() {
     let seen = run(node, "exec c -- cat /proc/self/attr/current /sys/fs/cgroup/memory.max");
     assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
     has_vlans(node);
+    names_of_interfaces_load_no_modules(node);
+}
+
+/// When root looks up a missing interface by ioctl, the kernel loads the module of that name.
+fn names_of_interfaces_load_no_modules(node: &Node) {
+    let fails = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap_err().to_string();
+    let error = fails("config device add c missing nic nictype=macvlan parent=minix");
+    assert!(error.contains("has no interface minix"), "{error}");
+
+    // The guest renames the interface while it is being plugged in, which usually makes that fail.
+    let rename = "setsid sh -c 'until ip link set bfs name other; do :; done' >/dev/null 2>&1 </dev/null & sleep 1";
+    node.basalt(&["exec", "c", "--", "sh", "-c", rename]).unwrap();
+    node.basalt_raw(&["config", "device", "add", "c", "renamed", "nic", "nictype=p2p", "name=bfs"]).unwrap();
+
+    run(node, "stop --force c");
+    run(node, "config device add c missing nic nictype=bridged parent=efs");
+    let error = fails("start c");
+    assert!(error.contains("has no bridge efs"), "{error}");
+
+    let modules = ["minix", "bfs", "efs"];
+    let loaded = || modules.map(|name| std::fs::exists(format!("/sys/module/{name}")).unwrap());
+    assert_eq!(loaded(), [false; 3], "{modules:?}");
+    host::run(&[&["modprobe", "--all"], &modules[..]].concat()).unwrap();
+    assert_eq!(loaded(), [true; 3], "the host has {modules:?}");
 }
 
 /// The member is also the far end of both links, where it answers only in each VLAN.

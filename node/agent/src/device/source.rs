@@ -7,6 +7,8 @@ use basalt_model::device::{Ipvlan, Nic, Parent};
 use basalt_model::instance::Instance;
 use basalt_step::StepError;
 
+use crate::Context;
+
 /// Checks that a running instance, whose specification is `guest`, could start again with its devices.
 ///
 /// # Errors
@@ -18,26 +20,37 @@ pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) ->
             return Err(StepError::Host(format!("device {device}: source: {source}: {error}")));
         }
     }
-    check_links(view, instance, guest, true)
+    // One that is in a running instance comes back when that stops.
+    check_links(view, instance, guest, |parent| !matches!(parent, Parent::Physical(_)))
 }
 
 /// Checks that an instance that is down could start with its interfaces: LXC only says `Invalid argument` if one that they
-/// share is missing. It does name a disk or a bridge.
+/// share is missing, and an engine that looks up a missing bridge makes the kernel load the module of that name.
 ///
 /// # Errors
 /// Names the device, and what is missing on this member.
-pub(crate) fn check_interfaces(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
-    check_links(view, instance, guest, false)
+pub(crate) fn check_interfaces(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    guest: &GuestSpec,
+) -> Result<(), StepError> {
+    check_links(view, instance, guest, |parent| ctx.host_network || !matches!(parent, Parent::Bridge(_)))
 }
 
-fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: bool) -> Result<(), StepError> {
+fn check_links(
+    view: &StateView,
+    instance: &Instance,
+    guest: &GuestSpec,
+    must_exist: impl Fn(&Parent) -> bool,
+) -> Result<(), StepError> {
     for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
         // A device of a profile may be for the other type of instances.
         let is_used = guest.nics.iter().any(|nic| nic.device == name);
         // The agent makes the bridges of networks, however an interface names them.
         let is_made = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
         let nic = device.nic().filter(|nic| is_used && !is_made(nic));
-        let link = nic.and_then(|nic| needed(nic, runs));
+        let link = nic.filter(|nic| must_exist(&nic.parent)).and_then(needed);
         if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
             let owner = instance.placement.owner().and_then(|(owner, _)| view.members.get(&owner));
             let member = owner.map_or_else(|| "this member".to_owned(), |owner| format!("member {}", owner.name));
@@ -48,15 +61,14 @@ fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: b
 }
 
 /// Returns the interface that must be there before the instance starts, and what it is.
-fn needed(nic: &Nic, runs: bool) -> Option<(&'static str, &str)> {
+fn needed(nic: &Nic) -> Option<(&'static str, &str)> {
     match &nic.parent {
-        Parent::Bridge(bridge) => runs.then_some(("bridge", bridge.as_str())),
+        Parent::Bridge(bridge) => Some(("bridge", bridge.as_str())),
         // That of a VLAN is made if it is missing.
         Parent::Ipvlan(Ipvlan { link, .. }) | Parent::Macvlan(link) => {
             Some(("interface", nic.shared_vlan().map_or(link.as_str(), |(_, parent, _)| parent)))
         }
-        // One that is in a running instance comes back when that stops.
-        Parent::Physical(interface) => (!runs).then_some(("interface", interface.as_str())),
+        Parent::Physical(interface) => Some(("interface", interface.as_str())),
         Parent::Routed(routed) => Some(("interface", routed.parent.as_ref()?)),
         Parent::Network(_) | Parent::PointToPoint => None,
     }

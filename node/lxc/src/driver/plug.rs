@@ -91,7 +91,7 @@ impl Running<'_> {
         self.run(self.ip_inside(&["link", "set", "dev", &interface.name, "up"])).await?;
         if let Some(hook) = &interface.hook {
             let pid = self.init.pid.to_string();
-            self.run(Invocation::new("/bin/sh").args(["-c", hook]).env("LXC_PID", pid)).await?;
+            self.run(without_modules("/bin/sh").args(["-c", hook]).env("LXC_PID", pid)).await?;
         }
         Ok(())
     }
@@ -126,13 +126,19 @@ impl Running<'_> {
     /// Works on the guest's interfaces.
     fn ip_inside(&self, args: &[&str]) -> Invocation {
         let enter = ["--target", &self.init.pid.to_string(), "--net", "ip"].map(str::to_owned);
-        Invocation::new("nsenter").args(enter).args(args.iter().copied())
+        without_modules("nsenter").args(enter).args(args.iter().copied())
     }
 
     /// Runs a program of the host, and returns its output.
     async fn run(&self, command: Invocation) -> Result<String, ExecError> {
         self.driver.runner.run(command).await.map(|output| output.text())
     }
+}
+
+/// For a program that names an interface of the guest. The guest can rename that at any time, and the kernel would then
+/// load the module with the old name, which the guest's owner has chosen.
+fn without_modules(program: &str) -> Invocation {
+    Invocation::new("setpriv").args(["--bounding-set=-sys_module", "--inh-caps=-sys_module", program])
 }
 
 fn ip(args: &[&str]) -> Invocation {

@@ -252,7 +252,7 @@ async fn start(
     driver(ctx, instance)?;
     requirements::check(view, instance)?;
     let spec = spec::build(agent, view, instance, wanted, Purpose::Start).await?;
-    device::check_interfaces(view, instance, &spec)?;
+    device::check_interfaces(ctx, view, instance, &spec)?;
     if !has_size(instance, wanted, found)
         && let Err(why) = resize(ctx, view, instance).await
     {
