@@ -1,6 +1,7 @@
 //! Nodes that lose power.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -25,6 +26,8 @@ impl Node {
             for pid in &found {
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
             }
+            // With cgroup v1, a paused guest ends only when it is thawed. Standby copies pause guests briefly.
+            sweep::thaw(&Path::new("/sys/fs/cgroup/freezer/basalt").join(&self.name));
             found
         };
         // A guest is not found any more once its monitor has ended.

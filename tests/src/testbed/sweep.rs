@@ -33,7 +33,7 @@ pub fn leftovers() -> Result<()> {
 pub fn remove(record: &Record) -> Result<()> {
     let namespaces = namespaces(&record.prefix);
     let ids = instance_ids(&record.dir);
-    thaw(&record.dir);
+    cgroups(&record.dir).iter().for_each(|cgroup| thaw(cgroup));
     wait::until_true("processes end", Duration::from_secs(60), || {
         let left = processes(record, &namespaces, &ids);
         for pid in &left {
@@ -183,15 +183,12 @@ fn remove_cgroup(directory: &Path) {
 }
 
 /// Thaws frozen cgroups, whose processes cannot be killed. A process that was stopped by a signal can.
-fn thaw(dir: &Path) {
-    fn walk(directory: &Path) {
-        // Only one of these files exists, depending on the cgroup version.
-        for (file, word) in [("freezer.state", "THAWED"), ("cgroup.freeze", "0")] {
-            if directory.join(file).exists() {
-                let _ = std::fs::write(directory.join(file), word);
-            }
+pub(super) fn thaw(cgroup: &Path) {
+    // Only one of these files exists, depending on the cgroup version.
+    for (file, word) in [("freezer.state", "THAWED"), ("cgroup.freeze", "0")] {
+        if cgroup.join(file).exists() {
+            let _ = std::fs::write(cgroup.join(file), word);
         }
-        directories(directory).iter().for_each(|child| walk(child));
     }
-    cgroups(dir).iter().for_each(|directory| walk(directory));
+    directories(cgroup).iter().for_each(|child| thaw(child));
 }
