@@ -42,17 +42,27 @@ pub(crate) fn secret(prompt: &str) -> Result<String> {
         anyhow::ensure!(!bytes[..count].contains(&CTRL_C), "cancelled");
         line.push_str(std::str::from_utf8(&bytes[..count])?);
     } else {
-        let (mut input, mut bytes) = (io::stdin().lock(), Vec::new());
-        // In UTF-16, a byte does not end a line.
-        match input.fill_buf()? {
-            [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
-            _ => input.read_until(b'\n', &mut bytes)?,
-        };
-        line = basalt_client::text::document(&bytes)?;
+        line = first_line(io::stdin().lock())?;
     }
     let line = line.lines().next().unwrap_or_default().trim_end_matches('\r');
     anyhow::ensure!(!line.is_empty(), "{prompt}: nothing was entered");
     Ok(line.to_owned())
+}
+
+/// Reads the first line that is not empty. The next one may be the answer to another prompt.
+fn first_line(mut input: impl BufRead) -> io::Result<String> {
+    loop {
+        let mut bytes = Vec::new();
+        match input.fill_buf()? {
+            [] => return Ok(String::new()),
+            // In UTF-16, a byte does not end a line.
+            [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
+            _ => input.read_until(b'\n', &mut bytes)?,
+        };
+        if let Some(line) = basalt_client::text::document(&bytes)?.lines().find(|line| !line.is_empty()) {
+            return Ok(line.to_owned());
+        }
+    }
 }
 
 /// Columns and rows of the terminal; 80 by 24 without one.
@@ -217,5 +227,11 @@ mod tests {
         assert_eq!(input.filter(&[CTRL_A, b'y']).unwrap(), [CTRL_A, b'y']);
         assert_eq!(input.filter(&[CTRL_A, b'z']).unwrap(), [CTRL_A, b'z']);
         assert!(input.filter(&[CTRL_A, b'q']).is_none());
+    }
+
+    #[test]
+    fn empty_lines_before_a_secret_are_skipped() {
+        let mut input = "\u{feff}\r\n\n pass word\r\n123456\n\n".as_bytes();
+        assert_eq!([(); 3].map(|()| first_line(&mut input).unwrap()), [" pass word", "123456", ""]);
     }
 }

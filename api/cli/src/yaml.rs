@@ -20,7 +20,7 @@ type Names = &'static [&'static str];
 
 /// Reads an object. `shown` is the complete object as `show` prints it: its other fields are read-only.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> {
-    let trail = Trail::default();
+    let (text, trail) = (without_empty_documents(text), Trail::default());
     let object = serde_saphyr::with_deserializer_from_str(text, |inner| {
         T::deserialize(Node { inner, place: Place { trail: &trail, shown } })
     });
@@ -35,6 +35,14 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> 
         }
         _ => Ok(object),
     }
+}
+
+/// Removes document markers at the end, which the parser would count as further documents.
+fn without_empty_documents(mut text: &str) -> &str {
+    while let Some(rest) = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')) {
+        text = rest;
+    }
+    text
 }
 
 /// The names that people write. Some programs use capital letters, so types accept these too.
@@ -367,6 +375,13 @@ mod tests {
         );
         let empty = refused::<Acl>("ingress:\n- action: allow\n  destnation:\n");
         assert!(empty.starts_with("line 3: unknown field \"destnation\""), "{empty}");
+    }
+
+    #[test]
+    fn only_empty_documents_may_follow() {
+        let put: Put = read("---\ndescription: |\n  a\n  ---\n---\n\n---", &Value::Null).unwrap();
+        assert_eq!(put.description.as_deref(), Some("a\n---\n"));
+        assert!(refused::<Put>("description: a\n---\ndescription: b\n---\n").contains("document"));
     }
 
     #[test]
