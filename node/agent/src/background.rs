@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_migration::standby;
 use basalt_model::StateView;
 use basalt_model::pool::Pool;
-use basalt_net::TableDeletions;
+use basalt_net::TableChanges;
 use basalt_runtime::{OnExit, host_info};
 use basalt_transfer::volume;
 use tokio::sync::{Notify, oneshot, watch};
@@ -109,7 +109,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
     });
     agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(agent.for_migration()));
     if agent.ctx.host_network {
-        agent.ctx.supervisor.spawn("deleted firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
+        agent.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
         repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
             agent.ctx.networks.follow(&agent.ctx).await;
             let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
@@ -126,9 +126,9 @@ pub(super) fn start(agent: &Arc<Agent>) {
 /// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have neither NAT nor filters.
 async fn watch_firewall(agent: Arc<Agent>) {
     let watched = async {
-        let mut deletions = TableDeletions::watch()?;
+        let mut changes = TableChanges::watch()?;
         loop {
-            deletions.next().await?;
+            changes.next().await?;
             agent.background.networks.notify_one();
         }
     };
@@ -137,7 +137,7 @@ async fn watch_firewall(agent: Arc<Agent>) {
         ended = watched => ended,
     };
     if let Err(error) = ended {
-        tracing::warn!(%error, "cannot watch the firewall; deleted tables are restored only by the next regular pass");
+        tracing::warn!(%error, "cannot watch the firewall; changed tables are restored only by the next regular pass");
     }
 }
 

@@ -14,7 +14,7 @@ mod process;
 mod release;
 mod search;
 
-use std::{io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
+use std::{collections::BTreeSet, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
 use nix::{
@@ -24,7 +24,7 @@ use nix::{
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::{BridgeSpec, DnsName, Error, IfName, error::command, state::State};
+use crate::{BridgeSpec, DnsName, Error, HwAddr, IfName, error::command, state::State};
 use argv::Files;
 use hosts::Hosts;
 pub(crate) use lines::take_lines;
@@ -139,12 +139,27 @@ async fn reload(state: &State, spec: &BridgeSpec, daemon: &Daemon, hosts: &Hosts
     Ok(true)
 }
 
+/// Releases those of these IPv4 leases that exist. One that dnsmasq keeps is released by the next call.
+pub(crate) async fn end_leases(
+    state: &State,
+    spec: &BridgeSpec,
+    ended: &BTreeSet<(HwAddr, IpAddr)>,
+) -> Result<(), Error> {
+    let held = leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address)));
+    let clients = held.filter(|lease| ended.contains(lease)).map(|(mac, _)| mac).collect();
+    release::release(state, spec.ipv4.map(|net| net.addr()), &clients).await.map(drop)
+}
+
 /// Replaces the names of the guests of all hosts. They are apart from the static leases, so that starting a guest does
 /// not take longer in a large cluster.
 pub(crate) async fn ensure_names(state: &State, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
     let Some(domain) = &spec.dns_domain else { return Ok(()) };
-    let lines: Vec<String> = names.iter().map(|(name, ip)| format!("{ip} {name}.{domain}\n")).collect();
-    let text = lines.concat();
+    // Otherwise, dnsmasq would answer a name without a domain from the leases, which differ between hosts.
+    let line = |(name, ip): &(DnsName, IpAddr)| {
+        let alias = if name.as_str().contains('.') { "" } else { name.as_str() };
+        format!("{ip} {name}.{domain} {alias}\n")
+    };
+    let text: String = names.iter().map(line).collect();
     if state.read(ALL_LOADED)?.as_deref() == Some(&text) {
         return Ok(());
     }

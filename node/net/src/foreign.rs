@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::{fs, io};
 
+use basalt_model::network::span::PORT;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 use ipnet::IpNet;
 use serde_json::Value;
@@ -38,11 +39,20 @@ enum Listing {
 /// Interfaces of the default routes for IPv4 and IPv6.
 type Uplinks<'a> = [Option<&'a str>; 2];
 
+/// Where the tunnel packets of other members arrive.
+#[derive(Debug, Clone)]
+pub(crate) struct Underlay {
+    pub(crate) link: String,
+    pub(crate) local: IpAddr,
+    pub(crate) peers: Vec<IpAddr>,
+}
+
 /// Returns the bridges whose guests are kept from their network by other tables than ours, each with the reason and the
 /// remedy.
 pub(crate) async fn look(
     runner: &dyn CommandRunner,
     bridges: Vec<BridgeSpec>,
+    underlay: Option<Underlay>,
 ) -> Result<BTreeMap<IfName, String>, ExecError> {
     let listings = listings(runner).await?;
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
@@ -55,7 +65,12 @@ pub(crate) async fn look(
         let [ipv4, ipv6] = &routes;
         // The fields of a route to everywhere: its destination, and the mask or length of that, are zeros.
         let uplinks = [default_interface(ipv4, 0, [1, 7]), default_interface(ipv6, 9, [0, 1])];
-        let why = |bridge: &BridgeSpec| Some((bridge.name.clone(), obstacles(&ruleset, bridge, uplinks)?));
+        let tunnel = underlay.and_then(|underlay| blocked_tunnel(&ruleset, &underlay));
+        let why = |bridge: &BridgeSpec| {
+            let tunnel = tunnel.clone().filter(|_| bridge.span.is_some());
+            let found: Vec<String> = obstacles(&ruleset, bridge, uplinks).into_iter().chain(tunnel).collect();
+            (!found.is_empty()).then(|| (bridge.name.clone(), found.join("; ")))
+        };
         Ok(bridges.iter().filter_map(why).collect())
     };
     let judged = spawn_blocking("firewall rules", judge).await;
@@ -132,6 +147,26 @@ fn obstacles(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Op
     };
     let found: Vec<String> = found.into_iter().map(text).collect();
     (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// Names the first member whose tunnel packets a table drops.
+fn blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<String> {
+    underlay.peers.iter().find_map(|peer| {
+        let packet = Packet {
+            ipv4: peer.is_ipv4(),
+            from: &underlay.link,
+            to: None,
+            source: Some((*peer).into()),
+            destination: Some(underlay.local.into()),
+            protocol: "udp",
+            port: PORT,
+            reply: false,
+        };
+        let table = ruleset.dropping(&packet).next()?;
+        Some(format!(
+            "the firewall table {table:?} drops VXLAN packets from {peer}: open UDP port {PORT} to all members"
+        ))
+    })
 }
 
 /// Returns the packets that guests of a bridge need, with their names for users. What the bridge itself does not allow

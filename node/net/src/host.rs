@@ -28,6 +28,8 @@ use crate::{
     ports, proxy_nat, sysctl,
 };
 
+pub use span::Assignment;
+
 const MAC: &str = "mac";
 /// Longest interface alias that the kernel accepts, in bytes.
 const ALIAS_MAX: usize = 255;
@@ -229,7 +231,7 @@ impl Host {
     /// The bridges whose guests are kept from their network by firewalls of other programs, or from guests on other
     /// hosts, each with the reason and the remedy.
     pub async fn blocked(&self, bridges: Vec<BridgeSpec>) -> Result<BTreeMap<IfName, String>, ExecError> {
-        let mut found = foreign::look(&*self.runner, bridges).await?;
+        let mut found = foreign::look(&*self.runner, bridges, self.spans.underlay()).await?;
         for (bridge, problem) in self.spans.problems() {
             found.entry(bridge).and_modify(|other| *other = format!("{other}; {problem}")).or_insert(problem);
         }

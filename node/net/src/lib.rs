@@ -22,10 +22,9 @@
 //! line or a file are validated newtypes.
 //!
 //! It works in the network namespace of the calling thread's process and keeps no connection open, except for
-//! [`TableDeletions`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
+//! [`TableChanges`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
 //! have one.
 
-mod deletions;
 pub mod dns;
 mod dnsmasq;
 mod error;
@@ -43,16 +42,17 @@ mod spec;
 mod state;
 mod sysctl;
 mod table;
+mod table_changes;
 mod unbridged;
 
-pub use deletions::TableDeletions;
 pub use dnsmasq::lease::Lease;
 pub use error::Error;
-pub use host::Host;
+pub use host::{Assignment, Host};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;
 pub use ports::{PortRules, Source};
 pub use proxy_nat::Translation;
 pub use spec::{AclPolicy, AclRule, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict};
+pub use table_changes::TableChanges;
 pub use unbridged::Unbridged;

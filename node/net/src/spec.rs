@@ -28,6 +28,8 @@ pub struct StaticLease {
     /// The name that DNS resolves to the client while it holds a lease, below the bridge's domain. One with dots follows
     /// a new address only when the leases are next ensured.
     pub hostname: Option<DnsName>,
+    /// The domain below the bridge's that the client searches first, if the bridge spans hosts.
+    pub subdomain: Option<DnsName>,
 }
 
 /// Forwards traffic for one listen address to one target.
@@ -305,6 +307,7 @@ mod tests {
             ipv4: ipv4.parse().ok(),
             ipv6: ipv6.parse().ok(),
             hostname: None,
+            subdomain: None,
         };
         spec.static_leases = vec![lease([2; 6], "10.1.2.1", "fd00:1::1"), lease([1; 6], "10.9.9.9", "fd00:2::9")];
         spec.validate().unwrap();

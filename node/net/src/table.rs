@@ -12,6 +12,8 @@ use crate::{Error, IfName, error::command, state::State};
 
 const TEXT: &str = "firewall.nft";
 const LISTED: &str = "firewall.listed";
+/// A table that each of our transactions creates and deletes, to tell them from those of other programs.
+pub(crate) const MARKER: &str = "basaltd";
 
 /// One of our tables, and the state directory for its text and listing.
 #[derive(Debug)]
@@ -79,7 +81,8 @@ impl Table<'_> {
     }
 
     async fn load(&self, runner: &dyn CommandRunner, text: &str, step: &'static str) -> Result<(), Error> {
-        let nft = Invocation::new("nft").args(["-f", "-"]).stdin(text);
+        let marked = format!("{text}table inet {MARKER}\ndelete table inet {MARKER}\n");
+        let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked);
         runner.run(nft).await.map(drop).map_err(|source| command(self.of, step, source))
     }
 

@@ -43,7 +43,7 @@ fn serves_a_guest_and_cleans_up() {
         let bed = TestBed::new();
         // Reachable for other users, so that dnsmasq can drop its privileges.
         fs::set_permissions(bed.dir(), fs::Permissions::from_mode(0o755)).unwrap();
-        let web = StaticLease { mac: MAC, ipv4: None, ipv6: None, hostname: DnsName::new("web").ok() };
+        let web = StaticLease { mac: MAC, ipv4: None, ipv6: None, hostname: DnsName::new("web").ok(), subdomain: None };
         let (host, spec) = (bed.host(), BridgeSpec { mtu: Some(1400), static_leases: vec![web], ..spec() });
         host.ensure_bridge(&spec).await.unwrap();
 
@@ -92,6 +92,7 @@ fn serves_a_guest_and_cleans_up() {
             ipv4: Some("10.83.7.77".parse().unwrap()),
             ipv6: None,
             hostname: Some(DnsName::new("fixed").unwrap()),
+            subdomain: None,
         };
         let spec = BridgeSpec { static_leases: vec![fixed], ..spec };
         host.ensure_leases(&spec).await.unwrap();

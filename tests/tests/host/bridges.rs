@@ -328,4 +328,12 @@ fn tables_are_back_at_once_when_the_firewall_is_reloaded() {
         nft("flush ruleset").unwrap();
         wait::until_true("the tables are back", std::time::Duration::from_secs(20), are_there).unwrap();
     }
+    // As from a ruleset that was saved before the interface had its filter.
+    for _ in 0..3 {
+        // A pass that is still running would restore the table, too.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        nft("delete table bridge basalt_ports; add table bridge basalt_ports").unwrap();
+        let filters = || Ok(nft("list table bridge basalt_ports")?.contains("ether saddr"));
+        wait::until_true("the filter is back", std::time::Duration::from_secs(20), filters).unwrap();
+    }
 }

@@ -15,11 +15,13 @@ type Row = (&'static str, fn(&Testbed));
 fn the_default_network_spans_the_cluster() {
     require!(facility::containers());
     let bed = cluster(3, "dir");
-    let rows: [Row; 8] = [
+    let rows: [Row; 10] = [
         ("names, addresses, large packets and NAT", connects),
         ("names in a project, and with a second interface", names),
         ("only members reach the tunnel", only_members_reach_the_tunnel),
         ("ACLs and filters without fixed addresses", filters),
+        ("an address passes to another instance", reassigns),
+        ("doctor finds a blocked tunnel", finds_a_blocked_tunnel),
         ("moves", follows_moves),
         ("routes, and an interface without addresses", routes),
         ("conversion", converts),
@@ -119,6 +121,12 @@ fn names(bed: &Testbed) {
     soon("the new name resolves", || resolves("db", &own));
     assert_eq!(dnsmasq(), before, "dnsmasq has not survived a reload after the tenant's DHCP request");
     assert!(!exec(first, "a", "cat /etc/resolv.conf").contains("blue"));
+    run(bed, "network set basaltbr0 dns.mode=dynamic");
+    run(bed, "exec tenant --project blue -- rm /etc/resolv.conf");
+    run(bed, "restart --force tenant --project blue");
+    soon("the tenant still searches its project", || resolves("db", &own));
+    soon("a name without a domain resolves on every member", || resolves("b.", &other));
+    run(bed, "network unset basaltbr0 dns.mode");
     run(bed, "delete --force db tenant --project blue");
     run(bed, "config device remove a data");
 }
@@ -178,6 +186,57 @@ fn filters(bed: &Testbed) {
     set("a", json!({}));
     set("b", json!({}));
     reaches(bed, "a", "b");
+}
+
+/// The first guest is not restarted, so it still has the addresses that others get, on its member and on another.
+fn reassigns(bed: &Testbed) {
+    let [first, second, _] = &bed.nodes[..] else { panic!("three nodes") };
+    let prefix = |key: &str, separator: char| {
+        run(bed, &format!("network get basaltbr0 {key}")).rsplit_once(separator).unwrap().0.to_owned()
+    };
+    let (v4, v6) = (prefix("ipv4.address", '.'), prefix("ipv6.address", ':'));
+    let keys = |last: u8| format!("eth0 ipv4.address={v4}.{last} ipv6.address={v6}:{last}");
+    let inside = |name: &str, script: &str| within(&format!("/proc/{}/ns/net", pid(&first.api(), name)), script);
+    let create = |name: &str, node: &Node| {
+        run(bed, &format!("create busybox {name} --target {}", node.name));
+        run(bed, &format!("config device override {name} {}", keys(200)));
+    };
+    let hosts = [format!("{v4}.200"), format!("[{v6}:200]")];
+    let serve = |name: &str| {
+        run(bed, &format!("start {name}"));
+        assert_eq!(address(&first.api(), name), hosts[0]);
+        inside(name, &format!("ip address add {v6}:200/64 dev eth0 nodad"));
+        inside("c", "ip neighbour flush all");
+        for host in &hosts {
+            assert_eq!(exec(first, "c", &format!("wget -qO- http://{host}/")), format!("<h1>{name}</h1>"));
+        }
+    };
+    let answers = || pings(bed, "c", &hosts[0]) || pings(bed, "c", &format!("{v6}:200"));
+    create("old", first);
+    serve("old");
+    run(bed, &format!("config device set old {}", keys(201)));
+    assert!(answers(), "the guest has lost an address that nobody needs");
+    create("new", first);
+    soon("the old guest no longer answers", || !answers());
+    serve("new");
+    run(bed, "delete --force new");
+    inside("c", "ip neighbour flush all");
+    soon("the unused address is not blocked", answers);
+    create("far", second);
+    soon("the old guest does not answer", || !answers());
+    serve("far");
+    run(bed, "delete --force old far");
+    soon("no rules are left", || !on(first, "nft list tables").contains("reassigned"));
+}
+
+fn finds_a_blocked_tunnel(bed: &Testbed) {
+    let second = &bed.nodes[1];
+    let report =
+        || String::from_utf8(second.basalt_raw(&["doctor", "--target", &second.name]).unwrap().stdout).unwrap();
+    on(second, "nft 'table inet own { chain input { type filter hook input priority 0; udp dport 8444 drop; }; }'");
+    soon("doctor names the port", || report().contains("open UDP port 8444"));
+    on(second, "nft delete table inet own");
+    soon("the finding is gone", || !report().contains("open UDP port 8444"));
 }
 
 fn follows_moves(bed: &Testbed) {
@@ -277,6 +336,7 @@ fn converts(bed: &Testbed) {
 
 fn survives_a_member(bed: &Testbed) {
     let third = &bed.nodes[2];
+    run(bed, "pause c");
     // As when the host restarts its network and its firewall.
     on(third, "ip -4 address flush dev eth0; nft flush ruleset");
     soon("the tunnel has its rules again", || on(third, "nft list tables").contains("basalt_vx"));

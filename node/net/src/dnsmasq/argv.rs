@@ -324,7 +324,13 @@ mod tests {
 
     #[test]
     fn fixed_ipv6_addresses_need_dhcpv6() {
-        let lease = StaticLease { mac: HwAddr([2; 6]), ipv4: None, ipv6: "fd00:1::9".parse().ok(), hostname: None };
+        let lease = StaticLease {
+            mac: HwAddr([2; 6]),
+            ipv4: None,
+            ipv6: "fd00:1::9".parse().ok(),
+            hostname: None,
+            subdomain: None,
+        };
         let mut spec = BridgeSpec { ipv6: "fd00:1::1/64".parse().ok(), ..spec() };
         assert!(text(&spec).contains(",ra-stateless,ra-names"));
         spec.static_leases.push(lease);

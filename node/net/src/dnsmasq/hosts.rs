@@ -107,6 +107,7 @@ mod tests {
             ipv4: ipv4.map(|ip| ip.parse().unwrap()),
             ipv6: ipv6.map(|ip| ip.parse().unwrap()),
             hostname: name.map(|name| DnsName::new(name).unwrap()),
+            subdomain: None,
         }
     }
 

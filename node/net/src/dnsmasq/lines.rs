@@ -23,7 +23,7 @@ const AGAIN: Duration = Duration::from_secs(600);
 
 /// Takes the lines in the specification, if dnsmasq accepts them.
 pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
-    let given = spec.dnsmasq.as_str();
+    let given = spec.dnsmasq.trim_start_matches('\u{feff}');
     if given.is_empty() {
         state.forget(BLAMED)?;
         return state.forget(TAKEN);
@@ -76,7 +76,7 @@ mod tests {
         let bad = Answer::fail(1, "\ndnsmasq: bad option at line 1 of /var/lib/x/lines.given\n");
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["dnsmasq"], Answer::ok("")).on_prefix(&["dnsmasq"], bad);
-        take_lines(&runner, &state, &spec("no-resolv")).await.unwrap();
+        take_lines(&runner, &state, &spec("\u{feff}no-resolv")).await.unwrap();
         let why = take_lines(&runner, &state, &spec("nonsense")).await.unwrap_err().to_string();
         assert_eq!(why, "bridge br0: raw.dnsmasq is not applied: dnsmasq: bad option at line 1");
         assert_eq!(state.read(TAKEN).unwrap().as_deref(), Some("no-resolv"));

@@ -29,7 +29,7 @@ pub(super) fn options(spec: &BridgeSpec) -> String {
     let domain = spec.dns_domain.as_ref().filter(|_| spec.span.is_some() && spec.dns_search.is_empty());
     let Some(domain) = domain else { return String::new() };
     let lines = |lease: &StaticLease| {
-        let (_, own) = lease.hostname.as_ref()?.as_str().split_once('.')?;
+        let own = lease.subdomain.as_ref()?;
         let tags = lease.mac.0.into_iter().enumerate().map(|(index, byte)| format!("tag:{}", tag(index, byte)));
         let tags = tags.collect::<Vec<_>>().join(",");
         Some(format!("{tags},option:domain-name,{own}.{domain}\n{tags},option:domain-search,{own}.{domain},{domain}\n"))

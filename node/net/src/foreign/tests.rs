@@ -58,6 +58,20 @@ fn ufw_drops_dhcp_and_dns_too() {
 }
 
 #[test]
+fn ufw_must_accept_the_tunnel_packets_of_every_member() {
+    let [local, second, third] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
+    let underlay = Underlay { link: "eth0".into(), local, peers: vec![second, third] };
+    let mut ruleset = Ruleset::default();
+    ruleset.add(&rules(UFW));
+    for peer in [second, third] {
+        let why = blocked_tunnel(&ruleset, &underlay).unwrap();
+        assert!(why.contains(&format!("from {peer}: open UDP port 8444")), "{why}");
+        ruleset.add(&rule(&format!("ufw-user-input -s {peer}/32 -p udp -m multiport --dports 6081,8444 -j ACCEPT")));
+    }
+    assert_eq!(blocked_tunnel(&ruleset, &underlay), None);
+}
+
+#[test]
 fn firewalld_lets_a_trusted_bridge_pass() {
     let mut ruleset = Ruleset::default();
     ruleset.add(&serde_json::from_str(FIREWALLD).unwrap());
@@ -176,10 +190,10 @@ async fn only_tables_that_filter_are_listed() {
     let list = ["nft", "-j", "-t", "list", "chains"];
     runner.on(&list, listed(&[ours.clone(), chain("ip", "nat", "INPUT", "nat")]));
     runner.on(&list, listed(&[ours, chain("ip", "filter", "INPUT", "filter")]));
-    assert_eq!(look(&runner, vec![bridge("lab")]).await.unwrap(), BTreeMap::new());
+    assert_eq!(look(&runner, vec![bridge("lab")], None).await.unwrap(), BTreeMap::new());
     assert_eq!(runner.argvs().iter().filter(|argv| argv[0] == "nft").count(), 1);
     runner.on(&["iptables-nft-save", "-t", "filter"], Answer::ok(UFW));
-    let found = look(&runner, vec![bridge("lab")]).await.unwrap();
+    let found = look(&runner, vec![bridge("lab")], None).await.unwrap();
     assert!(found[&IfName::new("lab").unwrap()].contains("drops DHCP requests, DNS requests"), "{found:?}");
     // iptables does not list a table that also has rules of nft.
     let incompatible = Answer::ok("# Table `filter' is incompatible, use 'nft' tool.\n");
@@ -187,5 +201,5 @@ async fn only_tables_that_filter_are_listed() {
     runner.on(&list, listed(&[chain("ip", "filter", "INPUT", "filter")]));
     runner.on(&["iptables-nft-save", "-t", "filter"], incompatible);
     runner.on(&["nft", "-j", "-t", "list", "table", "ip", "filter"], Answer::fail(1, "busy"));
-    assert!(look(&runner, vec![bridge("lab")]).await.is_err());
+    assert!(look(&runner, vec![bridge("lab")], None).await.is_err());
 }

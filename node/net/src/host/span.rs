@@ -4,6 +4,7 @@
 //! there are other members, and only while its rules do. Guests work without it, so a failure is not an error of the
 //! bridge: it is kept for the host's warnings, and the next pass tries again.
 
+mod reassigned;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,14 +15,18 @@ use std::time::Duration;
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
 use basalt_model::network::span::{PORT, host_routes, overhead};
 use basalt_runtime::{Invocation, chain};
+use ipnet::IpNet;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 use super::{Host, failed, find};
+use crate::foreign::Underlay;
 use crate::netlink::fdb::{self, Entry, FLOOD};
 use crate::netlink::{self, Change, tunnels};
 use crate::state::State;
 use crate::{BridgeSpec, Error, HwAddr, IfName, Link, Span, sysctl};
+
+pub use reassigned::Assignment;
 
 /// The file with the name of the interface. It is written first and removed last.
 const MADE: &str = "span";
@@ -41,11 +46,16 @@ pub(super) struct Memory {
     addresses: Mutex<BTreeMap<String, IpAddr>>,
     /// This host's own address, once a link has had it. It is gone for a moment when the host restarts its network.
     own: Mutex<Option<IpAddr>>,
+    underlay: Mutex<Option<Underlay>>,
 }
 
 impl Memory {
     pub(super) fn problems(&self) -> BTreeMap<IfName, String> {
         locked(&self.problems).clone()
+    }
+
+    pub(super) fn underlay(&self) -> Option<Underlay> {
+        locked(&self.underlay).clone()
     }
 
     fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
@@ -88,12 +98,25 @@ impl Host {
         Ok(())
     }
 
+    /// Keeps guests from using former addresses that other interfaces have now. `all` are the interfaces of all hosts.
+    pub async fn ensure_assignments(&self, spec: &BridgeSpec, all: &[Assignment]) -> Result<(), Error> {
+        let _one = self.changes.lock().await;
+        let state = State::new(&self.state_dir, &spec.name);
+        if reassigned::record(&state, all)? {
+            reassigned::enforce(&*self.runner, &state, spec).await?;
+        }
+        Ok(())
+    }
+
     /// Brings the tunnel of a bridge to its specification, and records what is wrong with it.
     pub(super) async fn ensure_span(&self, state: &State, bridge: &Link, spec: &BridgeSpec) {
         let Some(span) = &spec.span else { return };
         let mut problems = Vec::new();
         if let Err(error) = self.join(state, bridge, (spec, span), &mut problems).await {
             problems.push(format!("instances here cannot reach those on other members: {}", chain(&error)));
+        }
+        if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
+            problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
         if !spec.nic_acls.is_empty() {
             problems.extend(self.filter_bridged(&spec.name).await.err());
@@ -110,7 +133,8 @@ impl Host {
     /// Ends the connection of a bridge with other hosts, if it has one.
     pub(super) async fn release_span(&self, state: &State, bridge: &IfName) -> Result<(), Error> {
         locked(&self.spans.problems).remove(bridge);
-        self.remove_tunnel(state, bridge).await
+        self.remove_tunnel(state, bridge).await?;
+        reassigned::remove(&*self.runner, state, bridge).await
     }
 
     /// Removes the interface, and then its rules.
@@ -141,6 +165,7 @@ impl Host {
             netlink::delete(link.index).await.map_err(failed(&spec.name, "delete an earlier tunnel"))?;
         }
         let ends = self.ends(span, &links, problems).await;
+        *locked(&self.spans.underlay) = ends.as_ref().and_then(|ends| underlay(ends, &links));
         let Some(ends) = ends else { return self.remove_tunnel(state, &spec.name).await };
         state.write(MADE, name.as_str())?;
         if let Err(error) = rules::ensure(&*self.runner, state, spec, (&name, &ends)).await {
@@ -214,6 +239,15 @@ async fn delete(name: &IfName) -> Result<(), Error> {
 
 fn holder(links: &[Link], ip: IpAddr) -> Option<&Link> {
     links.iter().find(|link| link.addresses.iter().any(|address| address.ip == ip))
+}
+
+/// Leaves out the members behind a router, whose packets may arrive on another link than that with the address.
+fn underlay(ends: &Ends, links: &[Link]) -> Option<Underlay> {
+    let link = holder(links, ends.local)?;
+    let own = link.addresses.iter().find(|address| address.ip == ends.local)?;
+    let subnet = IpNet::new(own.ip, own.prefix).ok()?;
+    let peers = ends.peers.iter().copied().filter(|peer| subnet.contains(peer)).collect();
+    Some(Underlay { link: link.name.clone(), local: ends.local, peers })
 }
 
 /// Returns the address from which this host would send to `peer`. Nothing is sent.

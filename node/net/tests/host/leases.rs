@@ -12,7 +12,13 @@ use crate::bed::{self, Guest, TestBed, in_namespace};
 const OTHER: HwAddr = HwAddr([0, 0x16, 0x3e, 1, 2, 4]);
 
 fn lease(mac: HwAddr, ipv4: Option<&str>, hostname: &str) -> StaticLease {
-    StaticLease { mac, ipv4: ipv4.map(|ip| ip.parse().unwrap()), ipv6: None, hostname: DnsName::new(hostname).ok() }
+    StaticLease {
+        mac,
+        ipv4: ipv4.map(|ip| ip.parse().unwrap()),
+        ipv6: None,
+        hostname: DnsName::new(hostname).ok(),
+        subdomain: None,
+    }
 }
 
 fn with(static_leases: Vec<StaticLease>) -> BridgeSpec {

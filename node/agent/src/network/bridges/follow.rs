@@ -1,12 +1,13 @@
 //! Keeps bridges current between two passes, as instances and members come, go and move.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use basalt_model::network::port::{self, Port};
 use basalt_model::{NetworkName, NodeId};
-use basalt_net::{BridgeSpec, Error, HwAddr};
+use basalt_net::{Assignment, BridgeSpec, Error, HwAddr};
 
-use super::spec::{names, wanted};
+use super::spec::{is_down, names, wanted};
 use super::{Networks, defined_bridges};
 use crate::Context;
 
@@ -31,7 +32,7 @@ impl Networks {
         }
     }
 
-    /// Tells the bridges that span the cluster where its guests are, and what they are called.
+    /// Tells the bridges that span the cluster the members, addresses and names of its guests.
     pub(super) async fn follow_guests(&self, ctx: &Context, known: &mut Known) {
         let view = ctx.cluster.view();
         let all = port::spanning(&view);
@@ -43,8 +44,10 @@ impl Networks {
             let ports: Vec<&Port<'_>> = all.iter().filter(|port| port.network.is(network)).collect();
             let placed = self.follow_places(&spec, &ports, known.get(&network.name)).await;
             let placed = placed.map(|places| drop(known.insert(network.name.clone(), places)));
+            let assignments: Vec<Assignment> = ports.iter().copied().filter_map(assignment).collect();
+            let assigned = self.host.ensure_assignments(&spec, &assignments).await;
             let named = self.host.ensure_names(&spec, &names::of_cluster(network, ports)).await;
-            if let Err(error) = placed.and(named) {
+            if let Err(error) = placed.and(assigned).and(named) {
                 let error = basalt_runtime::chain(&error);
                 tracing::warn!(network = %network.name, error, "cannot follow the guests of other members; trying again");
             }
@@ -68,6 +71,13 @@ impl Networks {
         }
         Ok(now)
     }
+}
+
+fn assignment(port: &Port<'_>) -> Option<Assignment> {
+    let (ipv4, ipv6) = port.addresses();
+    let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).collect();
+    let is_off = is_down(port.instance) && port.instance.spec.saved_memory().is_none();
+    Some(Assignment { mac: HwAddr(port.mac?.0), addresses, is_off })
 }
 
 fn place(port: &Port<'_>) -> Option<(HwAddr, NodeId)> {

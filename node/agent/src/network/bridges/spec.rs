@@ -5,7 +5,7 @@ pub(super) mod names;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_model::instance::Intent;
+use basalt_model::instance::{Instance, Intent};
 use basalt_model::keys::bridge;
 use basalt_model::network::check::values::{self, ExternalInterface};
 use basalt_model::network::{Network, eui64, port, tunnel};
@@ -158,15 +158,14 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
             let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
             let Some(mac) = instance.spec.mac(&name, nic.mac).filter(|_| here) else { continue };
-            let hostname = names.take(instance);
-            let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname };
+            let (hostname, subdomain) = (names.take(instance), names::subdomain(instance));
+            let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
             if network.spans() {
                 lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|held| held.ipv4);
                 let stateful = network.subnet6().filter(|_| bridge::IPV6_DHCP_STATEFUL.of(&network.config));
                 lease.ipv6 = lease.ipv6.or_else(|| eui64(stateful.filter(|_| !nic.filter.no_ipv6)?, mac));
                 // dnsmasq compares each address with all others when it reloads. Only a restart ends a lease of IPv6.
-                let is_down = instance.run.intent == Intent::Stopped && !instance.runs();
-                if is_down && lease.ipv6.is_none() {
+                if is_down(instance) && lease.ipv6.is_none() {
                     continue;
                 }
             }
@@ -175,6 +174,11 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
     }
     leases.sort();
     leases
+}
+
+/// Whether an instance is stopped, and is not about to start.
+pub(super) fn is_down(instance: &Instance) -> bool {
+    instance.run.intent == Intent::Stopped && !instance.runs()
 }
 
 #[cfg(test)]

@@ -28,6 +28,11 @@ impl Names {
     }
 }
 
+/// Returns the domain of the instance's project, below that of the bridge.
+pub(super) fn subdomain(instance: &Instance) -> Option<DnsName> {
+    DnsName::new(instance.project.as_str().to_lowercase()).ok().filter(|_| !instance.project.is_default())
+}
+
 /// Returns the names and addresses of the interfaces on a bridge that spans the cluster.
 pub(in crate::network::bridges) fn of_cluster(network: &Network, mut ports: Vec<&Port<'_>>) -> Vec<(DnsName, IpAddr)> {
     if bridge::DNS_MODE.of(&network.config) == "none" {

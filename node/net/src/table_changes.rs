@@ -1,40 +1,36 @@
-//! Notices when one of our nftables tables is deleted, as by `flush ruleset` in Debian's `/etc/nftables.conf`.
+//! Notices when another program changes one of our nftables tables, as by `flush ruleset` in Debian's `/etc/nftables.conf`,
+//! or by loading a saved ruleset with an older version of the table.
 //!
-//! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). We replace a table by
-//! deleting and creating it in one transaction, so only those count that are missing at the end.
+//! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute of a
+//! step is the name of its table. Our own transactions have a step for the table [`MARKER`].
 
-use std::collections::BTreeSet;
 use std::io;
 
 use nix::libc;
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
+use crate::table::MARKER;
+
 /// Length of `struct nlmsghdr`.
 const HEAD: usize = 16;
 /// Where the name of a table begins: after `struct nfgenmsg`, and the head of the first attribute.
 const NAME: usize = HEAD + 4 + 4;
-const NEW_TABLE: u16 = kind(libc::NFT_MSG_NEWTABLE);
-const DELETED_TABLE: u16 = kind(libc::NFT_MSG_DELTABLE);
-const END: u16 = kind(libc::NFT_MSG_NEWGEN);
-
-const fn kind(message: libc::c_int) -> u16 {
-    (libc::NFNL_SUBSYS_NFTABLES << 8 | message) as u16
-}
+const END: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
 
 /// A subscription to the changes of nftables in the network namespace of this process.
-pub struct TableDeletions {
+pub struct TableChanges {
     socket: TokioSocket,
     transaction: Transaction,
 }
 
-impl std::fmt::Debug for TableDeletions {
+impl std::fmt::Debug for TableChanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TableDeletions").finish_non_exhaustive()
+        f.debug_struct("TableChanges").finish_non_exhaustive()
     }
 }
 
-impl TableDeletions {
+impl TableChanges {
     /// Subscribes. Needs a tokio runtime.
     ///
     /// # Errors
@@ -45,7 +41,7 @@ impl TableDeletions {
         Ok(Self { socket, transaction: Transaction::default() })
     }
 
-    /// Waits until one of our tables may be gone.
+    /// Waits until another program may have changed one of our tables.
     ///
     /// # Errors
     /// The socket cannot be read.
@@ -55,33 +51,40 @@ impl TableDeletions {
                 Ok((messages, _)) if self.transaction.read(&messages) => return Ok(()),
                 Ok(_) => {}
                 // The kernel has dropped messages.
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => return Ok(()),
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
+                    self.transaction = Transaction::default();
+                    return Ok(());
+                }
                 Err(error) => return Err(error),
             }
         }
     }
 }
 
-/// The names of our tables that the present transaction has deleted.
+/// What is known about the present transaction.
 #[derive(Default)]
-struct Transaction(BTreeSet<Vec<u8>>);
+struct Transaction {
+    changes_our_tables: bool,
+    is_ours: bool,
+}
 
 impl Transaction {
-    /// Returns whether a transaction has ended with such tables.
+    /// Returns whether a transaction of another program has ended that changed our tables.
     fn read(&mut self, mut messages: &[u8]) -> bool {
-        let mut are_missing = false;
+        let mut are_changed = false;
         while let Some(&[a, b, c, d, low, high]) = messages.first_chunk() {
             let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(HEAD);
             let name = messages.get(NAME..length).and_then(|rest| rest.split(|byte| *byte == 0).next());
-            match (u16::from_ne_bytes([low, high]), name.filter(|name| name.starts_with(b"basalt_"))) {
-                (DELETED_TABLE, Some(name)) => drop(self.0.insert(name.to_vec())),
-                (NEW_TABLE, Some(name)) => drop(self.0.remove(name)),
-                (END, _) => are_missing |= !std::mem::take(&mut self.0).is_empty(),
-                (_, _) => {}
+            if u16::from_ne_bytes([low, high]) == END {
+                let ended = std::mem::take(self);
+                are_changed |= ended.changes_our_tables && !ended.is_ours;
+            } else if let Some(name) = name {
+                self.changes_our_tables |= name.starts_with(b"basalt_");
+                self.is_ours |= name == MARKER.as_bytes();
             }
             messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
-        are_missing
+        are_changed
     }
 }
 
@@ -89,7 +92,7 @@ impl Transaction {
 mod tests {
     use super::*;
 
-    fn are_missing(steps: &[(u16, &str)]) -> bool {
+    fn are_changed(steps: &[(u16, &str)]) -> bool {
         let mut messages = Vec::new();
         for (kind, name) in steps {
             let mut message = [&[0; 4][..], &kind.to_ne_bytes(), &[0; NAME - 6], name.as_bytes(), &[0]].concat();
@@ -102,10 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn only_our_tables_count_and_only_if_they_stay_deleted() {
-        assert!(are_missing(&[(DELETED_TABLE, "basalt_lab"), (NEW_TABLE, "filter"), (END, "")]));
-        assert!(!are_missing(&[(DELETED_TABLE, "basalt_lab"), (NEW_TABLE, "basalt_lab"), (END, "")]));
-        assert!(!are_missing(&[(DELETED_TABLE, "filter"), (END, "")]));
-        assert!(!are_missing(&[(DELETED_TABLE, "basalt_lab")]));
+    fn only_our_tables_count_and_only_in_transactions_of_others() {
+        let (step, end) = (|table| (END - 1, table), (END, ""));
+        assert!(are_changed(&[step("basalt_lab"), step("filter"), end]));
+        assert!(are_changed(&[step(MARKER), end, step("basalt_lab"), step("basalt_lab"), end]));
+        assert!(!are_changed(&[step("basalt_lab"), step(MARKER), end]));
+        assert!(!are_changed(&[step("filter"), end]));
+        assert!(!are_changed(&[step("basalt_lab")]));
     }
 }

@@ -1,0 +1,145 @@
+//! Addresses that have passed from one interface to another.
+//!
+//! A running guest keeps its old address until its next DHCP request, but the cluster may assign that address at once. So
+//! every host records the former addresses of all interfaces, which a guest also keeps in a live migration. Once another
+//! interface has such an address, the guest can neither announce it nor receive packets for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use basalt_runtime::CommandRunner;
+
+use crate::state::State;
+use crate::table::{Table, hooked};
+use crate::{BridgeSpec, Error, HwAddr, IfName, dnsmasq};
+
+/// One line for each address: hardware address, IP address, and whether the interface still has it.
+const FILE: &str = "addresses";
+/// The directory for the state of the table.
+const PART: &str = "reassigned";
+/// Former addresses per interface. Without a limit, a tenant could make the file grow indefinitely.
+const MAX_FORMER: usize = 16;
+
+/// The addresses that the cluster has assigned to an interface.
+#[derive(Debug, Clone)]
+pub struct Assignment {
+    pub mac: HwAddr,
+    pub addresses: Vec<IpAddr>,
+    /// Whether its guest is shut down, and so has no former address configured.
+    pub is_off: bool,
+}
+
+type Row = (HwAddr, IpAddr, bool);
+
+/// Records the assignments, and returns whether they have changed.
+pub(super) fn record(state: &State, all: &[Assignment]) -> Result<bool, Error> {
+    let before = read(state)?;
+    // Before the bridge spanned the cluster, two hosts may have leased the same address.
+    let leased = dnsmasq::leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
+    let now = updated(before.iter().copied().chain(leased), all);
+    if now == before {
+        return Ok(false);
+    }
+    let lines: Vec<String> = now.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
+    state.write(FILE, &lines.concat())?;
+    Ok(true)
+}
+
+/// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
+pub(super) async fn enforce(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
+    let (lost, part) = (lost(&read(state)?), state.part(PART));
+    part.create()?;
+    table(&part, &spec.name).ensure(runner, &chains(&lost)).await?;
+    dnsmasq::end_leases(state, spec, &lost).await
+}
+
+pub(super) async fn remove(runner: &dyn CommandRunner, state: &State, bridge: &IfName) -> Result<(), Error> {
+    table(&state.part(PART), bridge).ensure(runner, &[]).await?;
+    state.forget(FILE)
+}
+
+fn table<'a>(state: &'a State, bridge: &'a IfName) -> Table<'a> {
+    Table { family: "bridge", name: format!("basalt_reassigned_{bridge}"), state, of: bridge }
+}
+
+fn read(state: &State) -> Result<Vec<Row>, Error> {
+    let row = |line: &str| {
+        let mut words = line.split(' ');
+        Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+    };
+    Ok(state.read(FILE)?.unwrap_or_default().lines().filter_map(row).collect())
+}
+
+/// Returns the addresses of each interface, the newest first.
+fn updated(before: impl IntoIterator<Item = Row>, all: &[Assignment]) -> Vec<Row> {
+    let mut known: BTreeMap<HwAddr, Vec<IpAddr>> = BTreeMap::new();
+    for (mac, ip, _) in before {
+        known.entry(mac).or_default().push(ip);
+    }
+    let mut rows = Vec::new();
+    for Assignment { mac, addresses, is_off } in all {
+        rows.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
+        let mut seen: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        let former = known.remove(mac).into_iter().flatten().filter(|ip| !is_off && seen.insert(*ip));
+        rows.extend(former.take(MAX_FORMER).map(|ip| (*mac, ip, false)));
+    }
+    rows
+}
+
+/// Returns the former addresses that another interface has now.
+fn lost(rows: &[Row]) -> BTreeSet<(HwAddr, IpAddr)> {
+    let current = rows.iter().filter(|(_, _, is_current)| *is_current);
+    let owners: BTreeMap<IpAddr, HwAddr> = current.map(|(mac, ip, _)| (*ip, *mac)).collect();
+    let former = rows.iter().filter(|(_, _, is_current)| !is_current).map(|(mac, ip, _)| (*mac, *ip));
+    former.filter(|(mac, ip)| owners.get(ip).is_some_and(|owner| owner != mac)).collect()
+}
+
+/// Other packets from the address pass: the guest renews its lease from it, and may be the router of the new owner.
+fn chains(lost: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
+    let (mut sent, mut received) = (Vec::new(), Vec::new());
+    for (mac, ip) in lost {
+        let (from, to) = (format!("ether saddr {mac}"), format!("ether daddr {mac}"));
+        match ip {
+            IpAddr::V4(ip) => {
+                sent.push(format!("{from} arp saddr ip {ip} drop"));
+                received.push(format!("{to} ip daddr {ip} drop"));
+            }
+            IpAddr::V6(ip) => {
+                sent.push(format!("{from} ip6 saddr {ip} icmpv6 type nd-neighbor-solicit drop"));
+                // nft 1.0 has no name for the target address.
+                sent.push(format!("{from} icmpv6 type nd-neighbor-advert @nh,384,128 0x{:032x} drop", ip.to_bits()));
+                received.push(format!("{to} ip6 daddr {ip} drop"));
+            }
+        }
+    }
+    let sent = hooked("prerouting", "filter hook prerouting priority -300", &sent);
+    sent.into_iter().chain(hooked("postrouting", "filter hook postrouting priority 300", &received)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has(interface: u8, last: u8) -> Assignment {
+        Assignment { mac: HwAddr([2, 0, 0, 0, 0, interface]), addresses: vec![[10, 0, 0, last].into()], is_off: false }
+    }
+
+    #[test]
+    fn an_address_is_lost_while_another_interface_has_it() {
+        let changed = updated(updated([], &[has(1, 50)]), &[has(1, 51)]);
+        assert!(lost(&changed).is_empty());
+        let taken = updated(changed, &[has(1, 52), has(2, 50)]);
+        assert_eq!(lost(&taken), [(has(1, 50).mac, [10, 0, 0, 50].into())].into());
+        let stopped = Assignment { is_off: true, ..has(1, 52) };
+        for later in [vec![stopped, has(2, 50)], vec![has(1, 50)], vec![has(1, 52)], vec![has(2, 50)]] {
+            assert!(lost(&updated(taken.clone(), &later)).is_empty(), "{later:?}");
+        }
+    }
+
+    #[test]
+    fn the_record_of_an_interface_is_bounded() {
+        let rows = (1..100).fold(Vec::new(), |rows, last| updated(rows, &[has(1, last)]));
+        assert_eq!(rows.len(), 1 + MAX_FORMER);
+        assert_eq!(updated(rows.clone(), &[has(1, 99)]), rows);
+    }
+}
