@@ -49,7 +49,7 @@ pub(crate) fn secret(prompt: &str) -> Result<String> {
     Ok(line.to_owned())
 }
 
-/// Reads the first line that is not empty. The next one may be the answer to another prompt.
+/// Reads the first line that is not blank. The next one may be the answer to another prompt.
 fn first_line(mut input: impl BufRead) -> io::Result<String> {
     loop {
         let mut bytes = Vec::new();
@@ -59,7 +59,7 @@ fn first_line(mut input: impl BufRead) -> io::Result<String> {
             [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
             _ => input.read_until(b'\n', &mut bytes)?,
         };
-        if let Some(line) = basalt_client::text::document(&bytes)?.lines().find(|line| !line.is_empty()) {
+        if let Some(line) = basalt_client::text::document(&bytes)?.lines().find(|line| !line.trim().is_empty()) {
             return Ok(line.to_owned());
         }
     }
@@ -230,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn empty_lines_before_a_secret_are_skipped() {
-        let mut input = "\u{feff}\r\n\n pass word\r\n123456\n\n".as_bytes();
+    fn blank_lines_before_a_secret_are_skipped() {
+        let mut input = "\u{feff}\r\n \n pass word\r\n123456\n\n".as_bytes();
         assert_eq!([(); 3].map(|()| first_line(&mut input).unwrap()), [" pass word", "123456", ""]);
     }
 }

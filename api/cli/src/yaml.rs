@@ -24,8 +24,7 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> 
     let object = serde_saphyr::with_deserializer_from_str(text, |inner| {
         T::deserialize(Node { inner, place: Place { trail: &trail, shown } })
     });
-    let blank = text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || line == "---");
-    if blank || trail.empty.get() {
+    if is_blank(text) || trail.empty.get() {
         bail!("the input is empty; nothing was changed");
     }
     let object = object.map_err(|error| anyhow!(explain(&error, &trail.path.borrow())))?;
@@ -39,10 +38,14 @@ pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> 
 
 /// Removes document markers at the end, which the parser would count as further documents.
 fn without_empty_documents(mut text: &str) -> &str {
-    while let Some(rest) = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')) {
-        text = rest;
+    while let Some((before, _)) = text.rsplit_once("\n---").filter(|(_, after)| is_blank(after)) {
+        text = text.split_at(before.len() + 1).0;
     }
     text
+}
+
+fn is_blank(text: &str) -> bool {
+    text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || line == "---")
 }
 
 /// The names that people write. Some programs use capital letters, so types accept these too.
@@ -379,7 +382,7 @@ mod tests {
 
     #[test]
     fn only_empty_documents_may_follow() {
-        let put: Put = read("---\ndescription: |\n  a\n  ---\n---\n\n---", &Value::Null).unwrap();
+        let put: Put = read("---\ndescription: |\n  a\n  ---\n---\n# end\n\n---", &Value::Null).unwrap();
         assert_eq!(put.description.as_deref(), Some("a\n---\n"));
         assert!(refused::<Put>("description: a\n---\ndescription: b\n---\n").contains("document"));
     }
