@@ -87,7 +87,7 @@ impl Table<'_> {
     }
 
     /// The table as nft lists it, without counters; `None` if it does not exist.
-    async fn list(&self, runner: &dyn CommandRunner) -> Result<Option<String>, Error> {
+    pub(crate) async fn list(&self, runner: &dyn CommandRunner) -> Result<Option<String>, Error> {
         let nft = Invocation::new("nft").args(["-s", "list", "table", self.family, &self.name]);
         match runner.run(nft).await {
             Ok(done) => Ok(Some(done.text())),

@@ -226,7 +226,10 @@ fn reassigns(bed: &Testbed) {
     soon("the old guest does not answer", || !answers());
     serve("far");
     run(bed, "delete --force old far");
-    soon("no rules are left", || !on(first, "nft list tables").contains("reassigned"));
+    let has_no_rules = || !on(first, "nft list tables").contains("reassigned");
+    soon("no rules are left", has_no_rules);
+    on(first, "nft add table bridge basalt_reassigned_basaltbr0");
+    soon("the table of a saved ruleset is removed", has_no_rules);
 }
 
 fn finds_a_blocked_tunnel(bed: &Testbed) {

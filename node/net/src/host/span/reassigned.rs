@@ -31,7 +31,7 @@ pub struct Assignment {
 
 type Row = (HwAddr, IpAddr, bool);
 
-/// Records the assignments, and returns whether they have changed.
+/// Records the assignments, and returns whether the rules must change.
 pub(super) fn record(state: &State, all: &[Assignment]) -> Result<bool, Error> {
     let before = read(state)?;
     // Before the bridge spanned the cluster, two hosts may have leased the same address.
@@ -42,14 +42,19 @@ pub(super) fn record(state: &State, all: &[Assignment]) -> Result<bool, Error> {
     }
     let lines: Vec<String> = now.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
     state.write(FILE, &lines.concat())?;
-    Ok(true)
+    Ok(lost(&now) != lost(&before))
 }
 
 /// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
 pub(super) async fn enforce(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
     let (lost, part) = (lost(&read(state)?), state.part(PART));
     part.create()?;
-    table(&part, &spec.name).ensure(runner, &chains(&lost)).await?;
+    let table = table(&part, &spec.name);
+    // A saved ruleset can restore a table that we have removed, and block an address for its owner.
+    if lost.is_empty() && table.list(runner).await?.is_some() {
+        return table.remove(runner).await;
+    }
+    table.ensure(runner, &chains(&lost)).await?;
     dnsmasq::end_leases(state, spec, &lost).await
 }
 
