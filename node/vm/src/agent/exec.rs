@@ -38,6 +38,10 @@ const FIRST_POLL: Duration = Duration::from_millis(20);
 const LAST_POLL: Duration = Duration::from_secs(1);
 /// Delay between attempts to start a process.
 const RETRY: Duration = Duration::from_millis(500);
+/// Websockets that open within this time are safely within the 5 s that the agent waits for them.
+const IN_TIME: Duration = Duration::from_secs(4);
+/// The error of an operation whose websockets were late.
+const NOT_ATTACHED: &str = "Timed out waiting for websockets";
 
 #[derive(Serialize)]
 struct Post<'a> {
@@ -60,10 +64,14 @@ struct Operation {
 }
 
 impl Operation {
+    fn path(&self) -> String {
+        format!("/1.0/operations/{}", self.id)
+    }
+
     async fn attach(&self, client: &Client, name: &'static str) -> Result<WebSocket, Error> {
         let secret = self.metadata.fds.get(name);
         let secret = secret.ok_or_else(|| Error::failed("run a program", format!("no socket {name}")))?;
-        let path = format!("/1.0/operations/{}/websocket?secret={secret}", self.id);
+        let path = format!("{}/websocket?secret={secret}", self.path());
         client.websocket(&path, CALL_TIMEOUT).await
     }
 }
@@ -108,10 +116,13 @@ struct Attached {
     io: GuestIo,
     streams: Streams,
     control: WebSocket,
+    /// Its result, if that is already known. The agent does not keep it for long.
+    result: Option<EndedOperation>,
 }
 
 /// Creates an operation, and opens its websockets. The agent starts the process once it has all of them.
 async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Error> {
+    let begun = Instant::now();
     let operation: Operation = client.post("/1.0/exec", post(request)?, CALL_TIMEOUT).await?;
     let socket = |name| operation.attach(client, name);
     let (streams, control) = match request.terminal {
@@ -126,7 +137,16 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Erro
         }
     };
     let (io, streams) = streams.map_err(pipe_error)?;
-    Ok(Attached { operation, io, streams, control })
+    let mut result = None;
+    // If its timer expires during an upgrade, the agent accepts that websocket, but neither starts the process nor closes it.
+    if begun.elapsed() > IN_TIME {
+        let found = client.get::<EndedOperation>(&operation.path(), CALL_TIMEOUT).await;
+        result = found.ok().filter(|found| found.status_code >= FINAL);
+    }
+    match result {
+        Some(ended) if ended.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
+        result => Ok(Attached { operation, io, streams, control, result }),
+    }
 }
 
 pub(super) async fn start(
@@ -135,7 +155,7 @@ pub(super) async fn start(
     request: ExecRequest,
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let Attached { operation, io, streams, control } = loop {
+    let Attached { operation, io, streams, control, result } = loop {
         match attach(client, &request).await {
             // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
             // accept them. The process has not started then, so another attempt does not run it twice.
@@ -149,7 +169,10 @@ pub(super) async fn start(
     let task = spawn("agent exec", async move {
         let end = async {
             let signal = pump::control(control, receiver).await;
-            ended(&client, &operation.id).await?.code(signal)
+            match result {
+                Some(result) => result.code(signal),
+                None => ended(&client, &operation.path()).await?.code(signal),
+            }
         };
         let code = match Box::pin(streams.run(end)).await {
             // A script would take the part for the whole.
@@ -164,11 +187,10 @@ pub(super) async fn start(
 }
 
 /// Waits for the operation of a process that has ended. Polls, as not every agent can wait for one.
-async fn ended(client: &Client, operation: &str) -> Result<EndedOperation, Error> {
-    let path = format!("/1.0/operations/{operation}");
+async fn ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
     let mut pause = FIRST_POLL;
     loop {
-        let found: EndedOperation = client.get(&path, CALL_TIMEOUT).await.map_err(|error| match error {
+        let found: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
             Error::Refused(why) => {
                 Error::Refused(format!("the guest agent no longer has the exit code, which it keeps for 5 s: {why}"))
             }

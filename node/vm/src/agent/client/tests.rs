@@ -1,3 +1,4 @@
+use basalt_driver::ExecRequest;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use serde_json::{Value, json};
@@ -6,6 +7,7 @@ use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
+use crate::agent::exec;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -27,14 +29,19 @@ fn acceptor(keys: &Keys) -> TlsAcceptor {
     Arc::new(config.unwrap()).into()
 }
 
-/// Serves one call as vhost-device-vsock and an agent would, and returns the request.
-async fn serve(listener: &UnixListener, keys: &Keys, answer: &Value) -> String {
+/// Accepts one connection as vhost-device-vsock and an agent would.
+async fn accept(listener: &UnixListener, keys: &Keys) -> tokio_rustls::server::TlsStream<UnixStream> {
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut line = [0; 13];
     stream.read_exact(&mut line).await.unwrap();
     assert_eq!(&line, b"CONNECT 8443\n");
     stream.write_all(b"OK 1073741824\n").await.unwrap();
-    let mut stream = acceptor(keys).accept(stream).await.unwrap();
+    acceptor(keys).accept(stream).await.unwrap()
+}
+
+/// Serves one call, and returns the request.
+async fn serve(listener: &UnixListener, keys: &Keys, answer: &Value) -> String {
+    let mut stream = accept(listener, keys).await;
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") {
         request.push(stream.read_u8().await.unwrap());
@@ -125,4 +132,34 @@ async fn vhost_device_vsock_can_deliver_a_late_answer() {
 #[tokio::test]
 async fn no_connection_to_a_microvm_outlives_its_caller() {
     assert!(!takes_a_late_answer(Transport::Socket).await);
+}
+
+/// A real agent does this only if its timer expires during the upgrade of the last websocket.
+#[tokio::test]
+async fn a_command_is_repeated_only_if_the_agent_has_not_started_it() {
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let path = directory.path().join("guest");
+    let listener = UnixListener::bind(&path).unwrap();
+    let client = Client::new(Transport::Socket(path), &keys).unwrap();
+    let attempt = async |end: Value| {
+        let operation = json!({"id": "a", "metadata": {"fds": {"control": "c", "0": "t"}}});
+        assert!(serve(&listener, &keys, &json!({"metadata": operation})).await.starts_with("POST /1.0/exec "));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let socket = async || tokio_tungstenite::accept_async(accept(&listener, &keys).await).await.unwrap();
+        let sockets = [socket().await, socket().await];
+        serve(&listener, &keys, &json!({"metadata": end})).await;
+        sockets
+    };
+    let agent = async {
+        let _open = attempt(json!({"status_code": 400, "err": "Timed out waiting for websockets to connect"})).await;
+        attempt(json!({"status_code": 200, "metadata": {"return": 3}})).await;
+    };
+    let run = async {
+        let id = "00000000-0000-0000-0000-000000000001".parse().unwrap();
+        let request = ExecRequest { command: vec!["id".into()], terminal: Some((80, 24)), ..Default::default() };
+        let (_io, mut process) = exec::start(id, &client, request).await.unwrap();
+        process.wait().await.unwrap()
+    };
+    let both = Box::pin(async { tokio::join!(run, agent).0 });
+    assert_eq!(tokio::time::timeout(4 * DEADLINE, both).await.unwrap(), 3);
 }
