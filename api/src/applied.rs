@@ -5,22 +5,38 @@
 //!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or owner of the instance
 //!  client <-- 200 ---- has applied version 7 <-- 200, version 7 ----- has applied version 7
 //! ```
-//! Events of other members are preceded by a version in the same way. Clients never see these versions.
+//! Events of other members are preceded by a version in the same way. A forwarded request has the version of its sender,
+//! so that the response is not older than what the client has seen there. Clients never see these versions.
 
 use std::time::Duration;
 
 use basalt_model::{Cluster, Version};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 
 /// Header with which a member asks for the version that another has applied, and receives it.
 pub(crate) const APPLIED: &str = "x-basalt-applied";
+/// Header of a forwarded request, with the version that its sender has applied.
+pub(crate) const SEEN: &str = "x-basalt-seen";
+/// Time that a forwarded request waits for that version. Guests must stay accessible on a member that cannot write its log.
+const SEEN_LIMIT: Duration = Duration::from_secs(2);
 /// Time that this member may take to apply a version. The change is made in any case, so the client is answered even if
 /// this member takes longer.
 pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the version in the headers of a response, and removes it.
 pub(crate) fn take(headers: &mut HeaderMap) -> Option<Version> {
-    headers.remove(APPLIED)?.to_str().ok()?.parse().ok().map(Version)
+    parse(&headers.remove(APPLIED)?)
+}
+
+fn parse(value: &HeaderValue) -> Option<Version> {
+    value.to_str().ok()?.parse().ok().map(Version)
+}
+
+/// Waits until this member has applied what the sender of a forwarded request had, unless it has no quorum.
+pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &HeaderMap) {
+    if let Some(version) = headers.get(SEEN).and_then(parse).filter(|_| !cluster.standing().stale) {
+        reached(cluster, version, SEEN_LIMIT).await;
+    }
 }
 
 /// Waits until this member has applied `version`. Returns false if that takes longer than `limit`.

@@ -23,7 +23,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 
-use crate::applied::{self, APPLIED};
+use crate::applied::{self, APPLIED, SEEN};
 use crate::error::Error;
 use crate::peers::Peers;
 use crate::reply::Reply;
@@ -78,6 +78,10 @@ impl Forwarder {
         let client = request.extensions_mut().remove::<OnUpgrade>();
         let identity = HeaderValue::from_str(&who.encode()).map_err(|e| Error::Internal(e.to_string()))?;
         request.headers_mut().insert(FORWARDED, identity);
+        // Requests that this member makes itself have no rules, and short deadlines.
+        if request.extensions().get::<Rules>().is_some() {
+            request.headers_mut().insert(SEEN, HeaderValue::from(self.tasks.view().version.0));
+        }
         let mut response = self.peers.forward(node, request).await.map_err(|error| {
             tracing::warn!(%node, %error, "cannot forward a request");
             Error::from(error)

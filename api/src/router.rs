@@ -88,6 +88,9 @@ async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Re
 async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, Request), Error> {
     let (head, body) = body_buffer::whole(request).await?.into_parts();
     let who = crate::auth::identify(api, &head, rules.access).await?;
+    if who.from_member {
+        crate::applied::catch_up_with_sender(&*api.tasks.cluster, &head.headers).await;
+    }
     let mut request = Request::from_parts(head, body);
     let view = api.latest();
     let origin = request.extensions().get::<Origin>();
