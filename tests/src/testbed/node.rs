@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::Mutex;
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -16,10 +16,12 @@ use super::fabric::{self, Cut};
 use super::slot::Slot;
 use super::{Options, Switch, holder, programs};
 use crate::api::Api;
-use crate::{host, wait};
+use crate::{host, vms, wait};
 
 /// See [`Options::slow_raft`].
 const SLOW_RAFT: &str = "heartbeat_ms = 400\nelection_min_ms = 1400\nelection_max_ms = 2000\n";
+/// A command that takes longer is reported with the node's logs, as a test that is killed for its duration prints none.
+const SLOW_COMMAND: Duration = Duration::from_secs(240);
 
 /// A host in the testbed.
 #[derive(Debug)]
@@ -290,12 +292,18 @@ impl Node {
     /// # Errors
     /// If it cannot be started.
     pub fn basalt_raw(&self, arguments: &[&str]) -> Result<Output> {
-        Command::new(self.program("basalt"))
-            .env("BASALT_DIR", &self.dir)
-            .args(arguments)
-            .stdin(Stdio::null())
-            .output()
-            .context("run basalt")
+        let mut command = Command::new(self.program("basalt"));
+        command.env("BASALT_DIR", &self.dir).args(arguments).stdin(Stdio::null());
+        std::thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                if ended.recv_timeout(SLOW_COMMAND) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    eprintln!("basalt {} on {} still runs after {SLOW_COMMAND:?}", arguments.join(" "), self.name);
+                    eprintln!("{}\n{}", self.log_tail(30), vms::describe(self));
+                }
+            });
+            command.output().context("run basalt")
+        })
     }
 
     /// Runs `basalt` against this node, and returns what it prints.
