@@ -56,9 +56,10 @@ install_host() {
     qemu-img create -q -f qcow2 -F raw -b "$IMAGE/root.ext4" "$WORK/$1.root"
     [ -e "$WORK/$1.spare" ] || qemu-img create -q -f qcow2 "$WORK/$1.spare" 4G
     power_on "$1"
-    # Raft and the agent's test of KVM have deadlines that an emulated host misses. Nothing else differs from the packages.
+    # Raft, udev and the agent's test of KVM have deadlines that an emulated host misses. Nothing else differs from the packages.
     on "$1" 'mkdir /etc/basalt
         printf "%s\n" "heartbeat_ms = 2000" "election_min_ms = 15000" "election_max_ms = 20000" >/etc/basalt/basaltd.toml
+        echo DefaultDeviceTimeoutSec=600 >>/etc/systemd/system.conf
         mkdir /etc/systemd/system/basaltd.service.d
         printf "[Service]\nExecStartPre=/bin/sh /root/trust-kvm\n" >/etc/systemd/system/basaltd.service.d/kvm.conf
         cat >/root/trust-kvm <<"END"
