@@ -61,7 +61,7 @@ fn cpu_time(pid: i32) -> Duration {
 }
 
 /// Describes the virtual machines of a node: the ends of their logs, their sockets for vsock, and their programs.
-pub(crate) fn describe(node: &Node) -> String {
+fn describe(node: &Node) -> String {
     let found = std::fs::read_dir(node.dir.join("qemu")).into_iter().flatten().flatten();
     let directories = found.map(|entry| entry.path()).filter(|path| path.is_dir());
     directories.map(|directory| description(&directory, &programs(&directory))).collect()

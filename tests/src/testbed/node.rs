@@ -16,7 +16,7 @@ use super::fabric::{self, Cut};
 use super::slot::Slot;
 use super::{Options, Switch, holder, programs};
 use crate::api::Api;
-use crate::{host, vms, wait};
+use crate::{host, wait};
 
 /// See [`Options::slow_raft`].
 const SLOW_RAFT: &str = "heartbeat_ms = 400\nelection_min_ms = 1400\nelection_max_ms = 2000\n";
@@ -299,7 +299,8 @@ impl Node {
             scope.spawn(move || {
                 if ended.recv_timeout(SLOW_COMMAND) == Err(mpsc::RecvTimeoutError::Timeout) {
                     eprintln!("basalt {} on {} still runs after {SLOW_COMMAND:?}", arguments.join(" "), self.name);
-                    eprintln!("{}\n{}", self.log_tail(30), vms::describe(self));
+                    let tail = ["sh", "-c", "tail -n 40 \"$0\"/qemu/*/*.log", &self.dir.to_string_lossy()];
+                    eprintln!("{}\n{}", self.log_tail(30), host::try_run(&tail).unwrap_or_default());
                 }
             });
             command.output().context("run basalt")
