@@ -58,7 +58,14 @@ impl History {
                 prop_assert!(self.gone_volumes.insert(*id), "storage volume {id} was gone before");
                 continue;
             };
-            prop_assert_eq!((new.owner, &new.pool, &new.project), (old.owner, &old.pool, &old.project));
+            prop_assert_eq!((&new.pool, &new.project), (&old.pool, &old.project));
+            if new.owner != old.owner {
+                prop_assert!(new.epoch > old.epoch, "storage volume {id} moved under one epoch");
+                prop_assert!(
+                    after.instances_with(new).next().is_some(),
+                    "storage volume {id} moved without an instance"
+                );
+            }
             prop_assert!(new.generation >= old.generation && new.job.number >= old.job.number);
             prop_assert!(old.holds_name() || !new.holds_name(), "storage volume {id} was to be deleted");
         }
