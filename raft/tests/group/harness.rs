@@ -154,8 +154,11 @@ pub async fn reopen_with(options: &Options) -> Arc<RaftCluster> {
     }
 }
 
+/// Each call uses its own loopback address. On a shared one, another socket can take the port before a member binds it.
 pub async fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+    let [a, b, c, ..] = uuid::Uuid::new_v4().into_bytes();
+    let address = std::net::Ipv4Addr::new(127, a.clamp(1, 254), b, c);
+    TcpListener::bind((address, 0)).await.unwrap().local_addr().unwrap()
 }
 
 pub fn serve(
