@@ -123,7 +123,13 @@ fn a_forecast_says_that_vms_may_have_to_restart() {
         assert!(reported.to.is_some() && reported.guest == Guest::RunsOn, "{reported:?}");
         assert_eq!(reported.why.as_ref().is_some_and(|why| why.contains("restarted")), may_restart, "{reported:?}");
     }
-    // With a TPM, that is certain.
+    let data = world.volume(("p", "data"), 1);
+    world.0.instances.get_mut(&vm).unwrap().spec.devices = serde_json::from_value(data).unwrap();
+    let reported =
+        forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|reported| reported.id == vm).unwrap();
+    assert!(reported.to.is_some() && reported.guest == Guest::Stops, "{reported:?}");
+    assert!(reported.why.unwrap().starts_with("storage volume data holds files"));
+    // With a TPM, a restart is certain too.
     world.0.instances.get_mut(&vm).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
     let reported =
         forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|reported| reported.id == vm).unwrap();
