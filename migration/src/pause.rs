@@ -62,7 +62,7 @@ impl LockedVolumes {
         }
         // A volume may have been attached to another guest during the wait for the locks.
         let view = agent.migration().cluster.view();
-        let writers = self.writers(&view);
+        let writers = self.writers(agent.migration(), &view).await?;
         let take = async {
             let before = states(agent.migration(), &writers).await;
             for (store, volume, snapshot) in &self.snapshots {
@@ -82,17 +82,18 @@ impl LockedVolumes {
     }
 
     /// Returns the instances that can write to the volumes, in the order of their ids.
-    fn writers<'a>(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
+    async fn writers<'a>(&self, ctx: &Context, view: &'a ClusterState) -> Result<Vec<&'a Instance>, StepError> {
         let mut all = Vec::new();
         for (_, id, _) in &self.snapshots {
             all.extend(view.instances.get(&InstanceId(id.0)));
             if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
                 all.extend(view.instances_with(volume).filter(|user| writes(view, user, volume)));
+                all.extend(ctx.transfers.volume_sender.holders(view, *id).await?);
             }
         }
         all.sort_by_key(|instance| instance.id);
         all.dedup_by_key(|instance| instance.id);
-        all
+        Ok(all)
     }
 }
 

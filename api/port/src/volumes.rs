@@ -48,6 +48,8 @@ pub trait Volumes: Send + Sync {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
     /// Estimates the bytes that the move of any member's volume to a pool of a member would send, if its owner answers.
     async fn bytes_to_move(&self, id: VolumeId, to: (basalt_model::NodeId, &PoolName)) -> Option<u64>;
+    /// Says why a detached volume of this member is still in use, if a running VM is known to hold it.
+    async fn unreleased(&self, id: VolumeId) -> Option<String>;
     /// Whether the pool can limit the size of file systems here. Disks always have a size.
     fn limits_files(&self, pool: &PoolName) -> bool;
     /// Starts receiving an ISO image that will become this volume. It has no record yet.

@@ -89,6 +89,10 @@ impl Volumes for FakeVolumes {
         std::future::pending().await
     }
 
+    async fn unreleased(&self, _: VolumeId) -> Option<String> {
+        None
+    }
+
     fn limits_files(&self, pool: &PoolName) -> bool {
         !pool.as_str().starts_with("plain")
     }

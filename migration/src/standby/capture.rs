@@ -26,7 +26,12 @@ pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(
     if request.states.is_empty() {
         return Ok(());
     }
-    let guests = view.group_of(instance).instances;
+    let mut guests = view.group_of(instance).instances;
+    for wanted in &request.states {
+        guests.extend(ctx.transfers.volume_sender.holders(&view, wanted.volume).await?);
+    }
+    guests.sort_by_key(|guest| guest.id);
+    guests.dedup_by_key(|guest| guest.id);
     let take = async {
         let before = states(ctx, &guests).await.filter(|all| !all.contains(&State::Running));
         for (store, wanted) in stores.iter().zip(&request.states) {

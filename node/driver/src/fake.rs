@@ -17,6 +17,7 @@ mod memory;
 mod process;
 mod slot;
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -124,6 +125,10 @@ impl InstanceDriver for FakeDriver {
 
     fn has(&self, id: InstanceId) -> bool {
         self.host.guest(id).is_ok_and(|guest| guest.is_some())
+    }
+
+    fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
+        self.host.guest(id).ok().flatten().is_some_and(|guest| guest.unreleased.as_deref() == Some(source))
     }
 
     async fn probe(&self) -> Probe {

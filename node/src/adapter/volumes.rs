@@ -55,6 +55,11 @@ impl Volumes for NodeVolumes {
         self.estimates.bytes(id, to).await
     }
 
+    async fn unreleased(&self, id: VolumeId) -> Option<String> {
+        // A damaged volume, or one in a missing pool, cannot be opened and must remain deletable.
+        self.estimates.sender.unreleased(id).await.ok().flatten()
+    }
+
     fn limits_files(&self, pool: &PoolName) -> bool {
         // While the pool is not open, this is unknown, and no warning is needed.
         self.store(pool).ok().is_none_or(|store| store.volumes.limits_files())

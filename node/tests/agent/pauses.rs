@@ -71,6 +71,36 @@ async fn a_group_is_not_captured_across_a_shutdown() {
     }
 }
 
+#[tokio::test]
+async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    node.join();
+    let agent = node.start_agent().for_migration();
+    let (vm, disk) = vm_with_disk(&node).await;
+    node.vms.keep_disk(vm, "more").unwrap();
+    node.change(vm, &[]).await;
+    assert_eq!(node.cluster.view().volume_users(disk).len(), 0);
+    let snapshot = record(disk, Stage::Pending);
+    let key = (disk, snapshot.id);
+    node.manage(VolumeCommand::AddSnapshot(Box::new(snapshot)));
+    node.until(|view| view.volume_snapshots.get(&key)?.is_ready().then_some(())).await;
+    assert_eq!((node.vms.calls(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (1, State::Running));
+
+    // Likewise for the standby copy of the disk's next user.
+    let mut next = testing::instance("v2");
+    let id = next.id;
+    (next.spec.kind, next.spec.devices) = (Kind::VirtualMachine, [("more".to_owned(), testing::map(DISK))].into());
+    node.propose(InstanceCommand::Create(Box::new(next)));
+    node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
+    node.settled(id).await;
+    node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
+    let mut volumes = [id.into(), disk];
+    volumes.sort();
+    let states = volumes.map(|volume| RoundState { volume, state: RoundState::new_id(), have: Vec::new() }).into();
+    standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await.unwrap();
+    assert_eq!((node.vms.calls(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (2, State::Running));
+}
+
 /// A clean shutdown resumes its VM, and a `dir` pool would copy a changing disk.
 #[tokio::test]
 async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {

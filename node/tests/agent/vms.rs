@@ -73,6 +73,10 @@ impl InstanceDriver for Vms {
         self.driver.engine()
     }
 
+    fn writes_to(&self, id: InstanceId, source: &std::path::Path) -> bool {
+        self.driver.writes_to(id, source)
+    }
+
     async fn probe(&self) -> Probe {
         self.driver.probe().await
     }

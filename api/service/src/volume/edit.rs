@@ -7,7 +7,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::{SIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, Work};
-use basalt_model::{Command, Fingerprint, PoolName, VolumeId};
+use basalt_model::{Command, Fingerprint, PoolName, VolumeId, instance};
 use basalt_types::volume::Put;
 use tokio::time::timeout;
 
@@ -156,6 +156,7 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     }
     let volume = find::custom(&call, &place)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
+    released(&call, &volume).await?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
         .map_err(|error| with_users(&call, volume.id, error))?;
@@ -163,6 +164,16 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     let _ = timeout(REMOVAL, wait::volume::gone(&call.tasks, volume.id)).await;
     call.happened("storage-volume-deleted", url(&volume), Some(&volume.project));
     outcome::done()
+}
+
+/// Refuses a detached volume that a running VM still writes to. Only its owner knows that; apply refuses attached ones.
+async fn released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
+    let has_vms = call.view.living_on(volume.owner).any(|one| one.spec.kind == instance::Kind::VirtualMachine);
+    if !has_vms || call.view.instances_with(volume).next().is_some() {
+        return Ok(());
+    }
+    call.on(volume.owner)?;
+    call.ports.volumes.unreleased(volume.id).await.map_or(Ok(()), |why| Err(Error::Refused(why)))
 }
 
 /// Adds the users of a volume to the refusal of its deletion. Apply cannot name them: it does not know which projects the

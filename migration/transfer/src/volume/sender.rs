@@ -279,34 +279,48 @@ impl VolumeSender {
                 return Err(StepError::Refused(why));
             }
         }
+        self.released(ask.source).await?;
         Ok(held)
     }
 
-    /// Refuses a storage volume that a running VM can still write to, although it was detached: a SATA disk stays until
-    /// the VM stops, and others until the guest releases them.
-    pub async fn released(&self, id: VolumeId) -> Result<(), StepError> {
-        let view = self.cluster.view();
-        let Some(volume) = view.volumes.get(&id) else { return Ok(()) };
+    /// Returns the running VMs that can write to a storage volume, even if it was detached: a SATA disk stays until the VM
+    /// stops, and others until the guest releases them.
+    pub async fn holders<'a>(&self, view: &'a ClusterState, id: VolumeId) -> Result<Vec<&'a Instance>, StepError> {
+        let Some(volume) = view.volumes.get(&id) else { return Ok(Vec::new()) };
         let vms: Vec<&Instance> =
             view.living_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
         if vms.is_empty() {
-            return Ok(());
+            return Ok(vms);
         }
         let source = match self.pools.get(&volume.pool)?.volumes.open(id).await? {
             Some(Attached::Device { disk, .. }) => disk,
             Some(Attached::Directory(root)) => root.path,
-            None => return Ok(()),
+            None => return Ok(Vec::new()),
         };
+        let mut holders = Vec::new();
         for vm in vms {
             if self.drivers.of(vm).is_some_and(|driver| driver.writes_to(vm.id, &source)) && self.runs(vm.id).await? {
-                let why = format!(
-                    "virtual machine {} has not released storage volume {}: restart or stop it first",
-                    vm.name, volume.name
-                );
-                return Err(StepError::Refused(why));
+                holders.push(vm);
             }
         }
-        Ok(())
+        Ok(holders)
+    }
+
+    /// Says which of the [holders](Self::holders) keeps a storage volume in use, and how to release it.
+    pub async fn unreleased(&self, id: VolumeId) -> Result<Option<String>, StepError> {
+        let view = self.cluster.view();
+        let holders = self.holders(&view, id).await?;
+        Ok(holders.first().zip(view.volumes.get(&id)).map(|(vm, volume)| {
+            format!(
+                "virtual machine {} has not released storage volume {}: restart or stop it first",
+                vm.name, volume.name
+            )
+        }))
+    }
+
+    /// Refuses a storage volume that a running VM can still write to.
+    pub async fn released(&self, id: VolumeId) -> Result<(), StepError> {
+        self.unreleased(id).await?.map_or(Ok(()), |why| Err(StepError::Refused(why)))
     }
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
@@ -319,6 +333,7 @@ impl VolumeSender {
                 return Err(StepError::Refused(why));
             }
         }
+        self.released(id).await?;
         Ok(held)
     }
 

@@ -141,6 +141,15 @@ impl FakeHost {
         Ok(self.slot(id)?.guest.map(|guest| guest.disks).unwrap_or_default())
     }
 
+    /// Makes a guest keep one of its disks after it is detached.
+    pub fn keep_disk(&self, id: InstanceId, device: &str) -> Result<(), Error> {
+        self.edit(id, |slot| {
+            let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
+            guest.unreleased = guest.disks.get(device).cloned();
+            Ok(())
+        })?
+    }
+
     /// Number of guests that run or are frozen.
     pub fn running(&self) -> Result<usize, Error> {
         Ok(self.guests()?.iter().filter(|found| found.state != State::Stopped).count())

@@ -27,6 +27,9 @@ pub(super) struct Guest {
     /// Sources of its disks, by device.
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
+    /// Source of a disk that it writes to, whatever its configuration says.
+    #[serde(default)]
+    pub(super) unreleased: Option<PathBuf>,
     pub(super) ignores_stop: bool,
     /// The directory of its engine on its volume, if it is a virtual machine.
     #[serde(default)]
@@ -51,6 +54,7 @@ impl Guest {
             started_at: None,
             memory: spec.limits.memory,
             disks: BTreeMap::new(),
+            unreleased: None,
             ignores_stop: false,
             directory: None,
             went_on: false,

@@ -64,10 +64,15 @@ pub(super) fn publish(bed: &Bed) {
     bed.run(&["delete", "--force", "v2"]);
 }
 
-/// A SATA disk stays in a running VM that it is detached from. A move of its volume would lose what the guest writes.
+/// A SATA disk stays in a running VM that it is detached from. Moving or deleting its volume would lose what the guest
+/// writes, and an export or copy would be inconsistent.
 pub(super) fn keeps_a_detached_volume(bed: &Bed) {
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
-    let (run, refused) = (|line| bed.run(&words(line)), |line| bed.refused(&words(line)));
+    let run = |line| bed.run(&words(line));
+    let is_held = |line| {
+        let error = bed.refused(&words(line));
+        assert!(error.contains("v2 has not released storage volume held"), "{line}: {error}");
+    };
     create(bed);
     run("storage create aside dir");
     bed.run(&[words("storage volume create default held --type block size=8MiB --target"), vec![&bed.home]].concat());
@@ -76,9 +81,18 @@ pub(super) fn keeps_a_detached_volume(bed: &Bed) {
     run("start v2");
     run("config device remove v2 held");
     let relocate = "storage volume move default/held aside/held";
-    for error in [relocate, "storage volume snapshot restore default held early"].map(refused) {
-        assert!(error.contains("v2 has not released storage volume held"), "{error}");
-    }
+    is_held(relocate);
+    is_held("storage volume snapshot restore default held early");
+    is_held("storage volume export default held held.tar.gz");
+    is_held("storage volume delete default held");
+    // A stopped user must not hide the VM that holds the volume.
+    bed.run(
+        &[words("create v3 --empty --vm -d root,size=64MiB -c limits.memory=256MiB --target"), vec![&bed.home]]
+            .concat(),
+    );
+    run("config device add v3 held disk pool=default source=held");
+    is_held("storage volume copy default/held aside/copy");
+    run("delete v3");
     run("stop --force v2");
     for line in [relocate, "storage volume delete aside held", "storage delete aside", "delete v2"] {
         run(line);
