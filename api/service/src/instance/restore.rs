@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
+use basalt_model::instance::{Instance, Intent, Phase, Report, Spec, StopMode};
 use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
@@ -49,6 +49,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     }
     spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
     let (command, warnings) = command(&call.view, instance, (&wanted, stateful), spec);
+    stay_stopped(call, instance).await?;
     call.propose(command).await?;
     let new = New { ..call.instance_operation("Restoring snapshot", instance) };
     let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
@@ -76,6 +77,17 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         call.happened("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
         Ok(Map::new())
     })
+}
+
+/// Withdraws the last start of a guest that has powered off or failed to start: the restore would repeat it. This is not
+/// part of apply, whose result must be the same on members of earlier releases.
+async fn stay_stopped(call: &Call, instance: &Instance) -> Result<(), Error> {
+    let is_down = !instance.may_run() && !instance.current_report().is_some_and(Report::starts_by_itself);
+    // A stop can delete an ephemeral instance.
+    if is_down && matches!(instance.run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
+        call.force_run(instance.id, Intent::Stopped).await?;
+    }
+    Ok(())
 }
 
 /// Returns the command for a restore, and warnings. A copied snapshot has the disks and the fixed addresses of another

@@ -90,8 +90,14 @@ pub(super) fn keeps_a_detached_volume(bed: &Bed) {
         &[words("create v3 --empty --vm -d root,size=64MiB -c limits.memory=256MiB --target"), vec![&bed.home]]
             .concat(),
     );
+    run("snapshot create v3 bare");
     run("config device add v3 held disk pool=default source=held");
     is_held("storage volume copy default/held aside/copy");
+    let error = bed.refused(&words("start v3"));
+    assert!(error.contains("lock"), "{error}");
+    // A restore must not repeat the failed start, which would now succeed.
+    run("snapshot restore v3 bare");
+    assert_eq!(bed.line(&words("list v3 --format csv -c s")), "STOPPED");
     run("delete v3");
     run("stop --force v2");
     for line in [relocate, "storage volume delete aside held", "storage delete aside", "delete v2"] {
