@@ -45,7 +45,14 @@ impl Inner {
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
         let replaced = volume.replaces && self.stamp(volume.id)?.is_some();
         let custom = volume.owner == Owner::Custom;
-        Ok(VolumeStamp { volume: volume.id, epoch: volume.epoch, replaced, custom, refresh: None })
+        Ok(VolumeStamp {
+            volume: volume.id,
+            epoch: volume.epoch,
+            replaced,
+            custom,
+            refresh: None,
+            layered: volume.layered,
+        })
     }
 
     /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.
@@ -55,7 +62,7 @@ impl Inner {
 
     /// Exchanges the directory of a volume with another one.
     pub(super) fn exchange(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        let place = self.volume(id);
+        let (_held, place) = (self.chain_locks.lock(id), self.volume(id));
         let exchanged = match renameat_with(CWD, new, CWD, &place, RenameFlags::EXCHANGE) {
             Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new, &place),
             other => other.map_err(io::Error::from),
