@@ -1,9 +1,12 @@
 //! A VM whose disk consists of qcow2 layers, while it writes.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::thread::sleep;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use basalt_layers::Chain;
 use basalt_model::instance::Kind;
 use basalt_tests::migration::{relocate, successor, wait_for_agent, wait_for_copy, wait_for_guard, wait_for_leases};
 use basalt_tests::testbed::{Node, Options, Testbed};
@@ -18,18 +21,50 @@ use crate::migration::{SECOND, kill};
 fn counting(has_volume: bool) -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
     bed.nodes[0].basalt(&["storage", "set", "default", "volume.block.type=qcow2"])?;
-    bed.nodes[0].basalt(&["profile", "set", "default", "migration.stateful=true"])?;
+    // Saved memory excludes writable volumes.
+    bed.nodes[0].basalt(&["profile", "set", "default", &format!("migration.stateful={}", !has_volume)])?;
     counting_in(bed, has_volume)
 }
 
-/// The number of layers of each volume on a member.
-fn layers(node: &Node) -> Vec<usize> {
+/// The chain of each volume on a member that has one.
+fn chains(node: &Node) -> Vec<Chain> {
     let volumes = std::fs::read_dir(node.dir.join("storage-pools/default/instances")).unwrap();
-    let lists = volumes.filter_map(|volume| std::fs::read(volume.unwrap().path().join("layers/list.json")).ok());
-    lists.map(|list| serde_json::from_slice::<Vec<serde_json::Value>>(&list).unwrap().len()).collect()
+    volumes.filter_map(|volume| Chain::read(&volume.unwrap().path().join("layers")).ok()).collect()
 }
 
-/// Boots a copy, checks that its count goes on from the lines `before`, and deletes it.
+fn layers(node: &Node) -> Vec<usize> {
+    chains(node).iter().map(|chain| chain.layers().len()).collect()
+}
+
+/// Sends a request, and kills the agent `delay` milliseconds after it has listed a layer, which QEMU gets only then.
+fn interrupt(node: &Node, delay: u32, request: impl FnOnce()) {
+    let (before, begun) = (layers(node), Instant::now());
+    request();
+    while layers(node) == before {
+        assert!(begun.elapsed() < 60 * SECOND, "no layer is added");
+        sleep(SECOND / 5000);
+    }
+    sleep(delay * SECOND / 1000);
+    node.restart().unwrap();
+}
+
+/// QEMU must not grow a layer that is listed as frozen: a merge would drop what the guest writes to the new part.
+fn grow_with_a_killed_agent(node: &Node, other: &Node) {
+    std::thread::scope(|scope| {
+        let grow = || other.basalt_raw(&["config", "device", "override", "v1", "root", "size=11GiB"]);
+        interrupt(node, 0, || drop(scope.spawn(grow)));
+    });
+    let size = || node.basalt(&["exec", "v1", "--", "cat", "/sys/block/sda/size"]);
+    wait::until_true("the disk has grown", 60 * SECOND, || Ok(size()?.trim() == (11 << 21).to_string())).unwrap();
+    let chain = chains(node).remove(0);
+    for layer in &chain.layers()[1..] {
+        let mut size = [0; 8];
+        File::open(chain.path(layer)).unwrap().read_exact_at(&mut size, 24).unwrap();
+        assert_eq!(u64::from_be_bytes(size), layer.size, "the size in the header of {layer:?}");
+    }
+}
+
+/// Boots a copy, checks that its count continues from the lines `before`, and deletes it.
 fn check_copy(node: &Node, name: &str, before: &str) -> Result<()> {
     node.basalt(&["start", name])?;
     wait_for_agent(node, name)?;
@@ -55,7 +90,11 @@ fn a_vm_is_snapshotted_copied_and_grown_while_it_runs() {
         basalt("snapshot create v1 passing");
         basalt("snapshot delete v1 passing");
     }
-    assert!(layers(node)[0] <= 5, "{:?}", layers(node));
+    for _ in 0..10 {
+        // Each estimate freezes a layer.
+        basalt(&format!("move v1 --target {} --plan", other.name));
+    }
+    assert!(layers(node)[0] <= 7, "{:?}", layers(node));
     basalt("config device override v1 root size=11GiB");
     assert_eq!(basalt("exec v1 -- cat /sys/block/sda/size").trim(), (11 << 21).to_string());
 
@@ -107,17 +146,10 @@ fn a_vm_survives_killed_agents_in_snapshots_and_fails_over() {
     let bed = counting(false).unwrap();
     let (node, api) = (&bed.nodes[0], bed.nodes[1].api());
     let (first, mut taken) = (counted(node).unwrap(), Vec::new());
+    grow_with_a_killed_agent(node, &bed.nodes[1]);
     for (number, delay) in [0, 3, 10, 30].into_iter().enumerate() {
-        let (name, before, length) = (format!("s{number}"), counted(node).unwrap(), layers(node));
-        api.call("POST", "/1.0/instances/v1/snapshots", &json!({ "name": name })).unwrap();
-        // From here to the end of the switch, QEMU and the list differ.
-        let begun = Instant::now();
-        while layers(node) == length {
-            assert!(begun.elapsed() < 60 * SECOND, "no layer is added");
-            sleep(SECOND / 1000);
-        }
-        sleep(delay * SECOND / 1000);
-        node.restart().unwrap();
+        let (name, before) = (format!("s{number}"), counted(node).unwrap());
+        interrupt(node, delay, || drop(api.call("POST", "/1.0/instances/v1/snapshots", &json!({ "name": name }))));
         let is_done = || node.basalt(&["copy", &format!("v1/{name}"), &name]).map(|_| true);
         wait::until_true("the snapshot is complete", 60 * SECOND, is_done).unwrap();
         taken.push((name, before));

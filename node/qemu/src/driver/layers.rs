@@ -19,7 +19,8 @@ use basalt_vm::process::process_of;
 use nix::fcntl::OFlag;
 
 use super::QemuDriver;
-use crate::hardware::{Devices, Drive};
+use super::vm_record::VmRecord;
+use crate::hardware::{Device, Devices, Drive};
 use crate::qmp::{
     BlockdevAdd, BlockdevDel, BlockdevReopen, BlockdevSnapshot, Qmp, QmpError, QueryNamedBlockNodes, QueryStatus,
     RunState,
@@ -41,6 +42,22 @@ impl Engine for QemuDriver {
             Err(_) if !process.alive() => Ok(Followed::Current),
             followed => followed,
         }
+    }
+}
+
+impl QemuDriver {
+    /// Gives a VM the larger top layer of a root disk that has grown, in case that switch was interrupted. Announcing the
+    /// size would otherwise grow a layer that is listed as frozen.
+    pub(super) async fn follow_growth(
+        &self,
+        id: InstanceId,
+        record: &VmRecord,
+        wanted: &[Device],
+    ) -> Result<(), BoxError> {
+        let Some(root) = record.devices.as_ref().and_then(Devices::root) else { return Ok(()) };
+        let has_grown =
+            |now: &Device| matches!(now, Device::Drive(now) if now.name == root.name && now.size > root.size);
+        if wanted.iter().any(has_grown) { self.follow(id.into()).await.map(drop) } else { Ok(()) }
     }
 }
 
