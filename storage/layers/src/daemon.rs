@@ -50,6 +50,11 @@ impl Daemon {
         }
     }
 
+    async fn send(&mut self, command: Value) -> io::Result<()> {
+        let input = self.process.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        input.write_all(format!("{command}\n").as_bytes()).await
+    }
+
     /// Reads messages until one is `wanted`. A message with an error fails, whether it is an answer or an event.
     async fn until(&mut self, wanted: impl Fn(&Value) -> bool) -> io::Result<()> {
         loop {
@@ -128,11 +133,15 @@ pub async fn stream(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> i
     let job = json!({
         "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(keep), "backing-file": LIST,
     });
-    let command = format!("{}\n", json!({ "execute": "block-stream", "arguments": job }));
+    // Reopening flushes the layer and reports errors, which closing it would only log.
+    let mut node = chain.top.top_node(chain.frozen_name(keep), Cache::default());
+    node["read-only"] = true.into();
     let mut daemon = Daemon::start(runner, chain, true, &[]).await?;
     let streamed = async {
-        daemon.process.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(command.as_bytes()).await?;
-        daemon.until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await
+        daemon.send(json!({ "execute": "block-stream", "arguments": job })).await?;
+        daemon.until(|message| message["event"] == "BLOCK_JOB_COMPLETED").await?;
+        daemon.send(json!({ "execute": "blockdev-reopen", "arguments": { "options": [node] }, "id": "flush" })).await?;
+        daemon.until(|message| message["id"] == "flush").await
     };
     let streamed = streamed.await;
     daemon.quit().await.and(streamed)

@@ -249,7 +249,7 @@ impl Inner {
         // Only what is on disk is counted, and the content may leave no space for another file.
         self.fit_files(&staged.volume(), to)?;
         let snapshots = stamp.arrived().unwrap_or_else(|| stamp.snapshots());
-        cancellation.commit(|| {
+        self.commit(to.id, cancellation, || {
             if brings {
                 self.rename(&staged.snapshots(), &self.base.join("snapshots").join(snapshots))?;
             }

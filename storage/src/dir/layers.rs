@@ -159,10 +159,16 @@ impl Inner {
     }
 
     pub(super) fn view_layers(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
+        let is_written =
+            |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
+        // Each view of a running guest adds a layer. A concurrent merge may fail this look, which is repeated under the lock.
+        if self.chain(&self.volume(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
+            self.merge_layers(id);
+        }
         let (_held, directory) = (self.chain_locks.lock(id), self.stored(id, point)?.directory);
         let mut chain = self.chain(&directory)?;
         // The metadata of an open layer is partly in QEMU's memory. Otherwise nothing is written, as the pool may be full.
-        if point == Point::Now && self.has_writer(&chain, &chain.layers())? {
+        if is_written(&chain)? {
             chain = self.freeze(id)?;
         }
         let export = self.export(&chain, false)?;

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use super::Inner;
 use super::stamp::{VolumeStamp, owner};
+use crate::cancellation::Cancellation;
 use crate::{Attached, Content, Error, NewVolume, Owner};
 
 /// Extension of a volume that was moved aside.
@@ -55,6 +56,18 @@ impl Inner {
         })
     }
 
+    /// Makes the final change to the directory of a volume, unless the call was cancelled. A merge of its layers may still
+    /// be running. Waiting for that inside the commit would block the task that cancels.
+    pub(super) fn commit(
+        &self,
+        id: VolumeId,
+        cancellation: &Cancellation,
+        change: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let _held = self.chain_locks.lock(id);
+        cancellation.commit(change)
+    }
+
     /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.
     pub(super) fn put(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
         if self.exists(id)? { self.exchange(new, id) } else { self.rename(new, &self.volume(id)) }
@@ -62,7 +75,7 @@ impl Inner {
 
     /// Exchanges the directory of a volume with another one.
     pub(super) fn exchange(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        let (_held, place) = (self.chain_locks.lock(id), self.volume(id));
+        let place = self.volume(id);
         let exchanged = match renameat_with(CWD, new, CWD, &place, RenameFlags::EXCHANGE) {
             Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new, &place),
             other => other.map_err(io::Error::from),

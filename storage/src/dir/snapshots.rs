@@ -140,7 +140,7 @@ impl Inner {
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             // After the last file: the content may have more than the limit allows.
             self.keep_limit(&self.volume(id), &temp)?;
-            cancellation.commit(|| self.exchange(&temp, id))
+            self.commit(id, cancellation, || self.exchange(&temp, id))
         });
         // `tmp` now holds the old volume, or the new one if the exchange failed.
         self.remove_temp(&temp);

@@ -261,7 +261,7 @@ impl Inner {
                 // It must be on disk before the old volume goes.
                 filesystem::sync(&temp).map_err(|error| self.failed("sync", error))?;
             }
-            cancellation.commit(|| self.put(&temp, stamp.volume))
+            self.commit(volume.id, cancellation, || self.put(&temp, stamp.volume))
         });
         if made.is_err() || stamp.replaced {
             // It holds what is left of a failure, or the volume that was replaced.
