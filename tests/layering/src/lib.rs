@@ -69,7 +69,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("api/client", "basalt-client", "text types"),
     ("api/cli", "basalt", "types client"),
     ("node", "basaltd", "*"),
-    ("tests", "basalt-tests", "facility image model vmm"),
+    ("tests", "basalt-tests", "facility image layers model vmm"),
     ("tests/bench", "basalt-bench", "*"),
     ("tests/sim", "basalt-sim", "*"),
     ("tests/layering", "basalt-layering", "model"),
