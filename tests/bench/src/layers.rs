@@ -55,7 +55,8 @@ fn steps(runtime: &Runtime, store: &Store, layered: bool) -> Result<[Vec<f64>; 3
     let (volume, copy, now, progress) = (new(), new(), Selection::of(Point::Now), Progress::new());
     let write = |options: &str| {
         let (file, format) = runtime.block_on(written(store, volume.id))?;
-        let command = format!("qemu-img bench -w --pattern=1 -t none -i native -d 16 -f {format} {options}");
+        // With native AIO, `qemu-img bench` of QEMU 10.0 overflows its stack on writes that extend the file.
+        let command = format!("qemu-img bench -w --pattern=1 -t none -i threads -d 16 -f {format} {options}");
         host::run(&command.split(' ').chain([file.to_str().context("a plain path")?]).collect::<Vec<_>>()).map(drop)
     };
     runtime.block_on(store.volumes.ensure(&volume, Origin::Empty))?;
