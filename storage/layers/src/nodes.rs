@@ -57,6 +57,11 @@ impl Layer {
         let mut node = cache.file(filename);
         node["node-name"] = self.file_node_name().into();
         node["discard"] = "unmap".into();
+        if self.format == Format::Qcow2 {
+            // Writes that extend the file complete synchronously, and then the native AIO of QEMU 10.0 recurses: a series of
+            // them overflows its stack.
+            node["aio"] = "threads".into();
+        }
         node
     }
 
