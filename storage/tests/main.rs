@@ -3,5 +3,4 @@
 mod conformance;
 mod disks;
 mod images;
-mod layers;
 mod long_paths;

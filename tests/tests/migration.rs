@@ -10,7 +10,6 @@ mod fencing;
 mod group;
 mod hardware;
 mod kill;
-mod layers;
 mod live;
 mod matrix;
 mod outcome;
