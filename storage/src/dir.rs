@@ -18,11 +18,12 @@
 //!
 //! Other drivers can keep their pools in the same way, on file systems that make, copy and remove whole [trees] at once.
 //!
-//! Snapshots and copies share blocks with the volume where the file system supports it (reflink). To restore or replace
-//! a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
+//! Snapshots and copies share blocks with the volume where the file system supports it (reflink), or its [layers]. To
+//! restore or replace a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
 
 mod build;
 mod images;
+mod layers;
 mod limits;
 mod place;
 mod project;
@@ -41,9 +42,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName, keys};
 use basalt_runtime::{CommandRunner, spawn_blocking};
 
+use self::layers::ChainLocks;
 use self::temp::UnusedDirectories;
 use crate::memory::Memory;
 use crate::{Error, StorageHost};
@@ -92,11 +95,10 @@ pub(crate) async fn open(
 /// Opens the pool in this directory; creates it if it does not exist.
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    let (pool, runner, memory) = (name.clone(), host.runner.clone(), Memory::new(host, name, base.place()));
-    let state_dir = host.state_dir.clone();
+    let (pool, host, memory) = (name.clone(), host.clone(), Memory::new(host, name, base.place()));
     spawn_blocking("open pool", move || {
         prepare(&base, &stamp, &memory)?;
-        let store = DirStore::open(pool, &base, &state_dir, runner)?;
+        let store = DirStore::open(pool, &base, host)?;
         memory.keep().map(|()| store)
     })
     .await?
@@ -284,6 +286,8 @@ struct Inner {
     idmap_mounts: bool,
     is_on_state_disk: bool,
     runner: Arc<dyn CommandRunner>,
+    engine: Option<Arc<dyn Engine>>,
+    chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.
     temps: AtomicU64,
     unused: UnusedDirectories,

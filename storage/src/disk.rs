@@ -54,7 +54,7 @@ pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Att
 }
 
 /// The directory for the engine's small files.
-fn state(directory: &Path) -> io::Result<PathBuf> {
+pub(crate) fn state(directory: &Path) -> io::Result<PathBuf> {
     let state = directory.join(STATE);
     match std::fs::DirBuilder::new().mode(0o700).create(&state) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),

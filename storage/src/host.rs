@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName};
 use basalt_runtime::CommandRunner;
 
@@ -15,6 +16,8 @@ pub struct StorageHost {
     pub runner: Arc<dyn CommandRunner>,
     /// The name of the state directory: one host may have several, each with its own pools.
     pub member: MemberName,
+    /// Runs the guests whose disks have layers. Without it, layers that are in use cannot be frozen.
+    pub engine: Option<Arc<dyn Engine>>,
 }
 
 impl StorageHost {

@@ -5,7 +5,7 @@
 //!    |
 //!    +--> Store, an open pool, served by dir | btrfs | zfs | fake:
 //!    |      Images      ensure --unpack--> image directory / dataset@readonly
-//!    |      Volumes     ensure, open --> Attached: a directory (rootfs/) or a disk (root.img); dir: a copy, others: a clone
+//!    |      Volumes     ensure, open --> Attached: a directory (rootfs/) or a disk (root.img); dir: a copy or layers, others: a clone
 //!    |      Snapshots   take, restore, view
 //!    |      Streams     copy, send, receive --tree stream--> Streams of another member
 //!    |                  build --> Build: any other content, state by state

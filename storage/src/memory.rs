@@ -111,6 +111,7 @@ mod tests {
             state_dir: state_dir.into(),
             runner: runner.clone(),
             member: member.clone(),
+            engine: None,
         };
         let pool = PoolName::new("fast").unwrap();
         let at = |state_dir: &Path, place: &str| Memory::new(&host(state_dir), &pool, &state_dir.join(place));

@@ -17,7 +17,7 @@ impl StorageHost {
         let state_dir = state_id::normalise(state_dir);
         let member = state_id::identify(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
-        Ok(StorageHost { state_dir, runner, member })
+        Ok(StorageHost { state_dir, runner, member, engine: None })
     }
 
     /// Gives a state directory the name that a lost one had, so that it opens the pools of that. A directory with pools in it

@@ -46,6 +46,11 @@ impl Store {
         Store { volumes, snapshots, images, streams: driver, native: None }
     }
 
+    /// Whether the disk of a volume consists of layers, so that it can be copied and snapshotted while its guest runs.
+    pub async fn has_layers(&self, id: VolumeId) -> bool {
+        matches!(self.volumes.open(id).await, Ok(Some(Attached::Device { disk, .. })) if disk.is_dir())
+    }
+
     /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.
     pub async fn recover(&self, from: VolumeId, selection: &Selection, to: &NewVolume) -> Result<Attached, Error> {
         match self.streams.copy(from, selection, to, &Progress::new()).await {

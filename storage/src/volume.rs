@@ -113,6 +113,9 @@ pub struct NewVolume {
     /// Whether the volume is never used itself, and only takes on the later states of another one. Where each refresh would
     /// leave something behind, that is done in place: then only its last snapshot is certainly complete.
     pub follows: bool,
+    /// Whether its disk consists of [qcow2 layers](basalt_layers). Only for a disk in a `dir` pool that QEMU alone uses.
+    /// A volume keeps its format when it is refreshed or restored.
+    pub layered: bool,
 }
 
 impl NewVolume {
@@ -125,8 +128,8 @@ impl NewVolume {
     /// A volume that a user makes.
     pub fn custom(id: VolumeId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
         let (owner, (accounting, initial, block_size)) = (Owner::Custom, Default::default());
-        let (replaces, idle, follows) = (false, false, false);
-        NewVolume { id, owner, epoch, content, size, accounting, initial, block_size, replaces, idle, follows }
+        let (replaces, idle, follows, layered) = (false, false, false, false);
+        NewVolume { id, owner, epoch, content, size, accounting, initial, block_size, replaces, idle, follows, layered }
     }
 }
 
@@ -161,7 +164,8 @@ pub enum Attached {
     Directory(Root),
     /// A disk, or an ISO image.
     Device {
-        /// A raw image or a block device.
+        /// A raw image, a block device, or the directory of its [layers](basalt_layers). The states of a
+        /// [`Build`](crate::Build) have no layers.
         disk: PathBuf,
         /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams include it with the
         /// disk.
@@ -239,7 +243,7 @@ impl TreeView {
         TreeView { begun: second, ..self }
     }
 
-    /// For drivers: a view of a volume whose disk is this block device.
+    /// For drivers: a view of a volume whose disk is this block device, or an export of its layers.
     #[must_use]
     pub(crate) fn with_device(self, device: PathBuf) -> Self {
         TreeView { device: Some(device), ..self }
@@ -275,7 +279,7 @@ impl TreeView {
         self.volume.join(ROOTFS)
     }
 
-    /// The disk, if it is a block device.
+    /// The disk, if it is not in the volume's directory.
     pub(crate) fn device(&self) -> Option<&Path> {
         self.device.as_deref()
     }

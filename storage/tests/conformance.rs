@@ -30,7 +30,7 @@ use shifting::shifted_volumes;
 
 fn host(state_dir: &Path) -> StorageHost {
     let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
-    StorageHost { state_dir: state_dir.to_owned(), runner: Arc::new(HostRunner), member }
+    StorageHost { state_dir: state_dir.to_owned(), runner: Arc::new(HostRunner), member, engine: None }
 }
 
 fn pool(name: &str) -> PoolName {

@@ -39,7 +39,7 @@ impl Setup {
         }
         let dir = tempfile::tempdir().unwrap();
         let member = MemberName::new("n1").unwrap();
-        let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member };
+        let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member, engine: None };
         let pool = open_pool(&host, &PoolName::new("p").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
         Some(Setup { images: ImageStore::new(dir.path().join("images")), pool, dir })
     }
@@ -98,6 +98,35 @@ fn greeting(disk: &Path) -> Vec<u8> {
     let mut found = vec![0; 5];
     File::open(disk).unwrap().read_exact_at(&mut found, 20 * MIB).unwrap();
     found
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_with_layers_shares_its_image_and_outlives_it() {
+    let Some(setup) = Setup::make().await else { return };
+    let fp = setup.import(std::env::consts::ARCH, &setup.qcow2("disk").await).await.unwrap().fingerprint;
+    let volume = NewVolume::root(InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Block, Some(64 * MIB));
+    let (volume, pool) = (NewVolume { layered: true, ..volume }, &setup.pool);
+    assert_eq!(pool.volumes.ensure(&volume, Origin::Image(&fp)).await.unwrap_err().kind(), ErrorKind::NotFound);
+    setup.unpack(&fp).await.unwrap();
+    let image = setup.dir.path().join(format!("storage-pools/p/images/{fp}/root.img"));
+    let partition = ["-q", text(&image)];
+    HostRunner.run(Invocation::new("/usr/sbin/sfdisk").args(partition).stdin("label: gpt\n,1M\n")).await.unwrap();
+    let before = std::fs::read(&image).unwrap();
+    pool.volumes.ensure(&volume, Origin::Image(&fp)).await.unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::nlink(&image.metadata().unwrap()), 2);
+    assert!(std::fs::read(&image).unwrap() == before, "the image has changed");
+    pool.images.destroy(&fp).await.unwrap();
+
+    let view = pool.snapshots.view(volume.id, Point::Now).await.unwrap();
+    let disk = basalt_storage::disk_of(&view).unwrap().unwrap();
+    assert_eq!(greeting(&disk), b"hello");
+    let mut last = [0; 8];
+    File::open(disk).unwrap().read_exact_at(&mut last, 64 * MIB - 512).unwrap();
+    assert_eq!(&last, b"EFI PART", "the backup of the partition table is at the new end");
+    let publication = Publication { architecture: std::env::consts::ARCH.into(), ..Publication::default() };
+    let published = setup.images.publish(&HostRunner, view, publication, &Progress::new()).await.unwrap();
+    setup.unpack(&published.fingerprint).await.unwrap();
+    assert_eq!(greeting(&setup.volume(&published.fingerprint, None).await.unwrap().1), b"hello");
 }
 
 #[tokio::test(flavor = "multi_thread")]

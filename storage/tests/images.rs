@@ -152,6 +152,7 @@ async fn a_full_pool_says_so() {
             state_dir: dir.path().to_owned(),
             runner: Arc::new(HostRunner),
             member: MemberName::new("n1").unwrap(),
+            engine: None,
         };
         let config = BTreeMap::from([("source".to_owned(), small.to_str().unwrap().to_owned())]);
         let store = open_pool(&host, &PoolName::new("small").unwrap(), PoolKind::Dir, &config).await?;
@@ -228,7 +229,7 @@ async fn unpacked_images_leave_a_reserve_in_their_pool() {
         return;
     }
     let (runner, member) = (Arc::new(HostRunner), MemberName::new("n1").unwrap());
-    let host = StorageHost { state_dir: small.path().to_owned(), runner, member };
+    let host = StorageHost { state_dir: small.path().to_owned(), runner, member, engine: None };
     let mut outcomes = Vec::new();
     for (fp, files) in &images {
         let unpack = async {

@@ -3,4 +3,5 @@
 mod conformance;
 mod disks;
 mod images;
+mod layers;
 mod long_paths;

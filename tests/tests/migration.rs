@@ -10,6 +10,7 @@ mod fencing;
 mod group;
 mod hardware;
 mod kill;
+mod layers;
 mod live;
 mod matrix;
 mod outcome;

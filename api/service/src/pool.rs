@@ -128,6 +128,7 @@ fn checked(call: &Call, config: basalt_types::Map, present: &basalt_types::Map) 
 fn ignored(kind: PoolKind, config: &basalt_types::Map) -> Vec<String> {
     let keys = [
         (pool::SIZE.name(), kind != PoolKind::Dir),
+        (pool::VOLUME_BLOCK_TYPE.name(), kind == PoolKind::Dir),
         (pool::ZFS_POOL_NAME.name(), kind == PoolKind::Zfs),
         (pool::BTRFS_MOUNT_OPTIONS.name(), kind == PoolKind::Btrfs),
     ];

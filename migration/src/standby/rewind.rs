@@ -106,7 +106,7 @@ mod tests {
     async fn a_copy_is_as_old_as_the_snapshot_that_it_goes_back_to() {
         let dir = tempfile::tempdir().unwrap();
         let (state_dir, member) = (dir.path().to_owned(), MemberName::new("node1").unwrap());
-        let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member }));
+        let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member, engine: None }));
         let (web, now) = (testing::instance("web"), Moment::now(&Clock::default()));
         let (instance, disk) = (web.id, Disk::of(&web));
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));

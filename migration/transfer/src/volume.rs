@@ -103,7 +103,7 @@ pub async fn bring(
     let ask = VolumeRequest::new(source, to);
     let is_move = ask.target_epoch.is_some();
     if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
-        let at_once = record.is_some_and(|pool| pool.kind.copies_at_once());
+        let at_once = record.is_some_and(|pool| pool.kind.copies_at_once()) || store.has_layers(source.volume).await;
         let _held = ctx.volume_sender.hold(&ask, at_once).await?;
         ctx.volume_sender.stays(source.volume)?;
         return Ok(store.streams.copy(source.volume, &source.selection, to, progress).await?);

@@ -59,7 +59,7 @@ async fn on_zfs() {
 async fn run(kind: PoolKind) {
     let dir = tempfile::tempdir().unwrap();
     let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
-    let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member };
+    let host = StorageHost { state_dir: dir.path().to_owned(), runner: Arc::new(HostRunner), member, engine: None };
     let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let names = ["near", "far"].map(|name| PoolName::new(name).unwrap());
     let open = async |name| open_pool(&host, name, kind, &config).await.unwrap();

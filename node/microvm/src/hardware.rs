@@ -62,6 +62,11 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let (readonly, shared) = (readonly || is_cd, medium == Medium::Shared);
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
+    if vm.disk.is_dir() {
+        return Err(Error::Unsupported(format!(
+            "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
+        )));
+    }
     let mut disks = vec![disk(ROOT, vm.disk.clone(), false, Medium::Disk)];
     for other in &guest.disks {
         if other.path.is_some() || other.source.is_dir() {

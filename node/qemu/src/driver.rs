@@ -9,6 +9,7 @@ mod discover;
 mod events;
 mod file_systems;
 mod guest_api;
+mod layers;
 mod limits;
 mod merge;
 mod migrate;
@@ -114,6 +115,8 @@ pub struct QemuDriver {
     listeners: Listeners,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
+    /// Held from reading the list of a VM's layers until QEMU uses them. Not `locks`, which a shutdown holds for long.
+    layer_locks: InstanceLocks,
     sockets: Sockets,
     /// Accepts the calls of guests that come through the kernel.
     kernel_calls: OnceLock<Task<()>>,
@@ -148,6 +151,7 @@ impl QemuDriver {
             watcher: Watcher::new(supervisor, sender),
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),
+            layer_locks: InstanceLocks::default(),
             sockets: Sockets::default(),
             kernel_calls: OnceLock::new(),
         })

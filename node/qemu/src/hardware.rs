@@ -30,6 +30,7 @@ mod saved;
 use std::path::Path;
 
 use basalt_driver::{Error, FirmwareKind, GuestSpec, Vm};
+use basalt_layers::Chain;
 use basalt_model::device::USB_PORTS;
 use basalt_model::instance::VM_MEMORY;
 use serde_json::json;
@@ -80,6 +81,8 @@ pub(crate) struct Setup<'a> {
     /// In which protocols QEMU serves the screen.
     pub(crate) serves_screen: Screens,
     pub(crate) devices: &'a Devices,
+    /// The layers of its root disk, unless that is raw.
+    pub(crate) layers: Option<&'a Chain>,
     /// The NUMA nodes of the host that have its memory; none for any.
     pub(crate) nodes: &'a [u32],
     /// Whether the VM comes from another host, and waits for its memory.

@@ -23,11 +23,12 @@ use tokio::time::timeout;
 pub(crate) use command::{
     AnnounceSelf, Balloon, BlockDirtyBitmapAdd, BlockDirtyBitmapRemove, BlockExportAdd, BlockInfo, BlockJobSetSpeed,
     BlockResize, BlockSetIoThrottle, BlockStats, BlockdevAdd, BlockdevBackup, BlockdevDel, BlockdevRemoveMedium,
-    ChardevAdd, ChardevRemove, Command, Cont, DeviceAdd, DeviceDel, Getfd, Job, JobCancel, JobDismiss,
-    MemoryDeviceData, Migrate, MigrateCancel, MigrateContinue, MigrateIncoming, MigrateSetCapabilities,
-    MigrateSetParameters, Migration, NbdServerStart, NbdServerStop, NetdevAdd, NetdevDel, Powerdown, ProcessorSlot,
-    QomGet, QomList, QomSet, QueryBalloon, QueryBlock, QueryBlockstats, QueryHotpluggableCpus, QueryJobs, QueryKvm,
-    QueryMemoryDevices, QueryMigrate, QueryStatus, RingbufRead, RunState, Screendump, Stop, Transaction,
+    BlockdevReopen, BlockdevSnapshot, ChardevAdd, ChardevRemove, Command, Cont, DeviceAdd, DeviceDel, Getfd, Job,
+    JobCancel, JobDismiss, MemoryDeviceData, Migrate, MigrateCancel, MigrateContinue, MigrateIncoming,
+    MigrateSetCapabilities, MigrateSetParameters, Migration, NbdServerStart, NbdServerStop, NetdevAdd, NetdevDel,
+    Powerdown, ProcessorSlot, QomGet, QomList, QomSet, QueryBalloon, QueryBlock, QueryBlockstats,
+    QueryHotpluggableCpus, QueryJobs, QueryKvm, QueryMemoryDevices, QueryMigrate, QueryNamedBlockNodes, QueryStatus,
+    RingbufRead, RunState, Screendump, Stop, Transaction,
 };
 
 /// How long QEMU may take to answer. Its main loop may be held up by a slow disk.

@@ -70,13 +70,14 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
     // Must run before anything is written to the state directory: an empty directory is named differently from one left by an
     // older release.
-    let pools = Arc::new(Pools::new(StorageHost::open(&config.state_dir, runner.clone())?));
+    let storage = StorageHost::open(&config.state_dir, runner.clone())?;
     let raft = RaftCluster::open(raft_options(config), &supervisor, &registry)
         .await
         .context("the replicated state cannot be opened")?;
     let cluster: Arc<dyn Cluster> = raft.clone();
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
+    let pools = Arc::new(Pools::new(StorageHost { engine: engine.layers.clone(), ..storage }));
     let (abilities, facts) = engine::abilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));

@@ -26,7 +26,8 @@ use crate::config::{Config, Engine, Raw};
 
 pub(super) struct Built {
     pub(super) drivers: Drivers,
-
+    /// The driver whose guests can have disks with layers.
+    pub(super) layers: Option<Arc<dyn basalt_layers::Engine>>,
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
     pub(super) boot: HostBoot,
@@ -34,6 +35,7 @@ pub(super) struct Built {
 
 /// Builds the drivers of the configured engine.
 pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor: &Supervisor) -> anyhow::Result<Built> {
+    let mut layers = None;
     let (drivers, boot) = match config.engine {
         Engine::Lxc => {
             let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
@@ -44,6 +46,7 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
             let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
+            layers = Some(Arc::clone(&qemu) as Arc<dyn basalt_layers::Engine>);
             (Drivers::new([lxc, qemu, micro]), boot_id()?)
         }
         Engine::Fake => {
@@ -54,7 +57,7 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
         }
     };
     let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
-    Ok(Built { drivers, host_network: config.engine == Engine::Lxc, boot })
+    Ok(Built { drivers, layers, host_network: config.engine == Engine::Lxc, boot })
 }
 
 /// What a process needs to find the guests of this node: see [`guarded`].

@@ -145,6 +145,7 @@ impl Node {
             state_dir: self.dir.path().to_owned(),
             runner: runner.clone(),
             member: MemberName::new("node1").unwrap(),
+            engine: None,
         }));
         let vms = FakeDriver::of_engine(self.vms.clone(), Engine::Qemu);
         let (stays, steps) = (self.stays.clone(), self.steps.clone());
@@ -294,7 +295,7 @@ impl Node {
     /// Opens the pool `default` like the agent, which must be down.
     pub(crate) async fn store(&self) -> Store {
         let (runner, member) = (Arc::new(HostRunner), MemberName::new("node1").unwrap());
-        let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member };
+        let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member, engine: None };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()
     }
 }

@@ -46,7 +46,7 @@ async fn store(directory: &Path, test: &str) -> Option<Store> {
 
 fn host(directory: &Path) -> StorageHost {
     let member = MemberName::new("here").unwrap();
-    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member }
+    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member, engine: None }
 }
 
 fn plain() -> PoolName {

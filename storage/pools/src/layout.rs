@@ -2,13 +2,13 @@
 
 use basalt_model::device::{Root, VolumeDisk};
 use basalt_model::instance::{Instance, Kind, Spec};
-use basalt_model::keys::pool::{VOLUME_ZFS_RESERVE_SPACE, VOLUME_ZFS_USE_REFQUOTA};
+use basalt_model::keys::pool::{VOLUME_BLOCK_TYPE, VOLUME_ZFS_RESERVE_SPACE, VOLUME_ZFS_USE_REFQUOTA};
 use basalt_model::keys::volume::{
     INITIAL_GID, INITIAL_MODE, INITIAL_UID, ZFS_BLOCKSIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA,
 };
-use basalt_model::pool::PoolKind;
+use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::volume::CustomVolume;
-use basalt_model::{ClusterState, Epoch, NodeId, PoolName, ProjectName};
+use basalt_model::{ClusterState, Epoch, NodeId, PoolName, ProjectName, microvm};
 use basalt_step::StepError;
 use basalt_storage::{Accounting, Content, Initial, NewVolume, Store};
 
@@ -29,7 +29,11 @@ pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Resul
 /// Returns the volume that an instance has on this root disk.
 pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
     let volume = NewVolume::root(instance.id, epoch, instance.spec.kind.into(), root.size);
-    NewVolume { accounting: accounting(view, &root.pool), ..volume }
+    let has_layers = |pool: &Pool| pool.kind == PoolKind::Dir && VOLUME_BLOCK_TYPE.of(&pool.config) == "qcow2";
+    let layered = view.pools.get(&root.pool).is_some_and(has_layers)
+        && instance.spec.kind == Kind::VirtualMachine
+        && !microvm::is_chosen(&view.expanded_config(&instance.project, &instance.spec));
+    NewVolume { accounting: accounting(view, &root.pool), layered, ..volume }
 }
 
 /// Returns what the sizes of root volumes mean to a pool. They follow its defaults for storage volumes.

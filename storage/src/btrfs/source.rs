@@ -116,6 +116,7 @@ mod tests {
             state_dir: "/s".into(),
             runner: Arc::new(ScriptedRunner::new()),
             member: MemberName::new("n1").unwrap(),
+            engine: None,
         };
         let config = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         read(&host, &PoolName::new("fast").unwrap(), &config)

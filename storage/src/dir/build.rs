@@ -15,12 +15,13 @@ use async_trait::async_trait;
 use basalt_model::SnapshotId;
 use uuid::Uuid;
 
+use super::layers::Stored;
 use super::stamp::{SnapshotStamp, VolumeStamp};
 use super::store::make_empty;
 use super::temp::TempDirectory;
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Build, Error, Guid, NewVolume, ROOTFS, disk, filesystem, shift};
+use crate::{Attached, Build, Error, Guid, NewVolume, Point, ROOTFS, disk, filesystem, shift};
 
 /// Names the origin of a volume that is made from other content, in errors.
 const ORIGIN: &str = "the volume's origin";
@@ -45,6 +46,8 @@ pub(super) struct StagedVolume {
     refreshes: Option<VolumeStamp>,
     /// Whether it holds more than copies.
     written: bool,
+    /// Whether `volume` is a copy that shares frozen layers. All other states are raw until they are installed.
+    pub(super) layered: bool,
 }
 
 impl StagedVolume {
@@ -130,7 +133,8 @@ impl Inner {
     /// Directories for a new volume.
     pub(super) fn stage(&self) -> Result<StagedVolume, Error> {
         let directory = Arc::new(self.temp_directory()?);
-        let staged = StagedVolume { directory, present: None, number: 0, refreshes: None, written: false };
+        let staged =
+            StagedVolume { directory, present: None, number: 0, refreshes: None, written: false, layered: false };
         make_directory(&staged.snapshots(), 0o700).map_err(|error| self.failed("make directory", error))?;
         Ok(staged)
     }
@@ -138,14 +142,11 @@ impl Inner {
     /// The next state of an existing volume, which begins with one of its snapshots, or with its present content.
     pub(super) fn stage_refresh(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<StagedVolume, Error> {
         self.check_size(to)?;
-        let base = match base {
-            Some(base) => self.taken(to.id, base)?,
-            None => {
-                self.require(to.id)?;
-                shift::recover(&self.volume(to.id).join(ROOTFS))?;
-                self.volume(to.id)
-            }
-        };
+        let point = base.map_or(Point::Now, Point::Snapshot);
+        let Stored { directory: base, layered } = self.stored(to.id, point)?;
+        if point == Point::Now {
+            shift::recover(&base.join(ROOTFS))?;
+        }
         let stamp = self.stamp(to.id)?.ok_or_else(|| Error::not_found(format!("volume {}", to.id)))?;
         if stamp.epoch != to.epoch {
             return Err(Error::Epoch { id: to.id, found: stamp.epoch, wanted: to.epoch });
@@ -153,7 +154,14 @@ impl Inner {
         self.sweep_snapshots(Some(to.id))?;
         let number = self.snapshots_of(to.id)?.last().map_or(0, |newest| newest.number);
         let staged = StagedVolume { number, refreshes: Some(stamp), ..self.stage()? };
-        if to.idle && base == self.volume(to.id) {
+        let in_place = to.idle && point == Point::Now;
+        if layered {
+            if !(in_place && self.unwrap_into(to.id, &staged.volume())?) {
+                self.copy_layers((to.id, point), &staged.volume(), false, &mut |_| {})?;
+            }
+            return Ok(staged);
+        }
+        if in_place {
             std::fs::rename(base, staged.volume()).map_err(|error| self.failed("prepare refresh", error))?;
             return Ok(staged);
         }
@@ -192,7 +200,8 @@ impl Inner {
         }
         staged.number += 1;
         let (number, begun) = (staged.number, Some(filesystem::now()));
-        self.stamp_snapshot(&target, SnapshotStamp { volume: to.id, snapshot: id, number, guid: Some(guid), begun })?;
+        let stamp = SnapshotStamp { volume: to.id, snapshot: id, number, guid: Some(guid), begun, layered: false };
+        self.stamp_snapshot(&target, stamp)?;
         staged.present = Some(target);
         Ok(())
     }
@@ -211,7 +220,11 @@ impl Inner {
         cancellation: &Cancellation,
     ) -> Result<Attached, Error> {
         let failed = |error| self.failed("store volume", error);
-        disk::fit(&staged.volume(), to.content, to.size, 0, ORIGIN)?;
+        if staged.layered {
+            self.add_top(&staged.volume(), to.size, ORIGIN)?;
+        } else {
+            disk::fit(&staged.volume(), to.content, to.size, 0, ORIGIN)?;
+        }
         let brings = std::fs::read_dir(staged.snapshots()).map_err(failed)?.next().is_some();
         let stamp = match staged.refreshes {
             None => self.new_stamp(to)?,
@@ -223,6 +236,9 @@ impl Inner {
                 VolumeStamp { refresh: if brings { Some(Uuid::new_v4()) } else { stamp.refresh }, ..stamp }
             }
         };
+        if stamp.layered && !staged.layered {
+            self.wrap(&staged.volume())?;
+        }
         stamp.write(&staged.volume()).map_err(failed)?;
         let synced = if staged.written {
             filesystem::sync(&staged.directory.path)
@@ -233,7 +249,7 @@ impl Inner {
         // Only what is on disk is counted, and the content may leave no space for another file.
         self.fit_files(&staged.volume(), to)?;
         let snapshots = stamp.arrived().unwrap_or_else(|| stamp.snapshots());
-        cancellation.commit(|| {
+        self.commit(to.id, cancellation, || {
             if brings {
                 self.rename(&staged.snapshots(), &self.base.join("snapshots").join(snapshots))?;
             }

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use super::Inner;
 use super::stamp::{VolumeStamp, owner};
+use crate::cancellation::Cancellation;
 use crate::{Attached, Content, Error, NewVolume, Owner};
 
 /// Extension of a volume that was moved aside.
@@ -45,7 +46,26 @@ impl Inner {
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
         let replaced = volume.replaces && self.stamp(volume.id)?.is_some();
         let custom = volume.owner == Owner::Custom;
-        Ok(VolumeStamp { volume: volume.id, epoch: volume.epoch, replaced, custom, refresh: None })
+        Ok(VolumeStamp {
+            volume: volume.id,
+            epoch: volume.epoch,
+            replaced,
+            custom,
+            refresh: None,
+            layered: volume.layered,
+        })
+    }
+
+    /// Makes the final change to the directory of a volume, unless the call was cancelled. A merge of its layers may still
+    /// be running. Waiting for that inside the commit would block the task that cancels.
+    pub(super) fn commit(
+        &self,
+        id: VolumeId,
+        cancellation: &Cancellation,
+        change: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let _held = self.chain_locks.lock(id);
+        cancellation.commit(change)
     }
 
     /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.

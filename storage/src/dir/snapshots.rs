@@ -1,4 +1,4 @@
-//! Snapshots of a dir pool: copies of whole volume directories.
+//! Snapshots of a dir pool: copies of whole volume directories, or links to their layers.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::ignore_missing;
 
+use super::layers::Stored;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
@@ -40,14 +41,16 @@ impl Snapshots for DirStore {
             inner.discard(&directory.join(snapshot.to_string()), "remove snapshot")?;
             // Fails if other snapshots remain, or if the directory is gone already.
             let _ = std::fs::remove_dir(directory);
+            inner.merge_layers(id);
             Ok(())
         })
         .await
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        self.blocking("measure snapshot", move |inner| {
-            inner.measure(&inner.taken(id, snapshot)?, &format!("snapshot {snapshot}"))
+        self.blocking("measure snapshot", move |inner| match inner.stored(id, Point::Snapshot(snapshot))? {
+            Stored { directory, layered: true } => inner.snapshot_bytes(&directory),
+            Stored { directory, layered: false } => inner.measure(&directory, &format!("snapshot {snapshot}")),
         })
         .await
     }
@@ -68,12 +71,17 @@ impl Inner {
         Ok(directory)
     }
 
-    /// The directory of a complete snapshot of a complete volume.
-    pub(super) fn taken(&self, id: VolumeId, snapshot: SnapshotId) -> Result<PathBuf, Error> {
-        self.require(id)?;
-        let path = self.snapshots(id)?.join(snapshot.to_string());
-        match SnapshotStamp::read(&path).map_err(|error| self.failed("read stamp", error))? {
-            Some(stamp) if stamp.volume == id && stamp.snapshot == snapshot => Ok(path),
+    /// A complete volume at that point.
+    pub(super) fn stored(&self, id: VolumeId, point: Point) -> Result<Stored, Error> {
+        let volume = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
+        let Point::Snapshot(snapshot) = point else {
+            return Ok(Stored { directory: self.volume(id), layered: volume.layered });
+        };
+        let directory = self.snapshots(id)?.join(snapshot.to_string());
+        match SnapshotStamp::read(&directory).map_err(|error| self.failed("read stamp", error))? {
+            Some(stamp) if stamp.volume == id && stamp.snapshot == snapshot => {
+                Ok(Stored { directory, layered: stamp.layered })
+            }
             Some(_) | None => Err(Error::not_found(format!("snapshot {snapshot} of volume {id}"))),
         }
     }
@@ -110,8 +118,8 @@ impl Inner {
         self.discard(&target, "remove incomplete snapshot")?;
         let number = all.last().map_or(1, |stamp| stamp.number + 1);
         let (temp, begun) = (self.temp_path(), Some(filesystem::now()));
-        let taken = self.duplicate(&self.volume(id), &temp, &mut |_| {}).and_then(|()| {
-            let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun };
+        let taken = self.copy_state((id, Point::Now), &temp, true, &mut |_| {}).and_then(|layered| {
+            let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun, layered };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             make_directory(&directory, 0o700).map_err(|error| self.failed("make directory", error))?;
             cancellation.commit(|| self.rename(&temp, &target))
@@ -120,18 +128,38 @@ impl Inner {
     }
 
     fn restore(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<Attached, Error> {
-        let source = self.taken(id, snapshot)?;
         let stamp = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let temp = self.temp_path();
-        let restored = self.duplicate(&source, &temp, &mut |_| {}).and_then(|()| {
+        let copied = self.copy_state((id, Point::Snapshot(snapshot)), &temp, stamp.layered, &mut |_| {});
+        let restored = copied.and_then(|layered| {
+            if layered {
+                self.add_top(&temp, None, "the snapshot")?;
+            } else if stamp.layered {
+                self.wrap(&temp)?;
+            }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             // After the last file: the content may have more than the limit allows.
             self.keep_limit(&self.volume(id), &temp)?;
-            cancellation.commit(|| self.exchange(&temp, id))
+            self.commit(id, cancellation, || self.exchange(&temp, id))
         });
         // `tmp` now holds the old volume, or the new one if the exchange failed.
         self.remove_temp(&temp);
         restored.and_then(|()| self.attach(id))
+    }
+
+    /// Copies a volume at some point to a new directory, without its stamp. The copy shares its layers, if there are any and
+    /// it `may_share` them; otherwise it is raw. Returns whether it has layers.
+    pub(super) fn copy_state(
+        &self,
+        (id, point): (VolumeId, Point),
+        to: &Path,
+        may_share: bool,
+        copied: &mut dyn FnMut(u64),
+    ) -> Result<bool, Error> {
+        match self.stored(id, point)? {
+            Stored { layered: true, .. } => self.copy_layers((id, point), to, may_share, copied).map(|()| may_share),
+            Stored { layered: false, directory } => self.duplicate(&directory, to, copied).map(|()| false),
+        }
     }
 
     /// Copies a volume's directory, as a volume or as a snapshot, without its stamp.
@@ -145,7 +173,7 @@ impl Inner {
     }
 
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let directory = self.directory_at(id, point)?;
+        let Stored { directory, layered: false } = self.stored(id, point)? else { return self.view_layers(id, point) };
         let map = shift::recover(&directory.join(ROOTFS))?;
         let begun = match point {
             Point::Now => None,
@@ -155,14 +183,6 @@ impl Inner {
             }
         };
         Ok(TreeView::new(directory, map, None).begun_at(begun))
-    }
-
-    /// The directory with the volume's tree at that point.
-    pub(super) fn directory_at(&self, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
-        match point {
-            Point::Now => self.require(id).map(|()| self.volume(id)),
-            Point::Snapshot(snapshot) => self.taken(id, snapshot),
-        }
     }
 }
 

@@ -45,6 +45,9 @@ pub(super) struct VolumeStamp {
     /// The last refresh that has brought snapshots. They are in a directory of their own at first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refresh: Option<Uuid>,
+    /// Whether its disk consists of [layers](super::layers).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) layered: bool,
 }
 
 /// Identifies a snapshot.
@@ -61,6 +64,9 @@ pub(super) struct SnapshotStamp {
     /// The second since 1970 in which it was begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) begun: Option<i64>,
+    /// Whether its disk consists of [layers](super::layers).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) layered: bool,
 }
 
 impl SnapshotStamp {

@@ -7,33 +7,39 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, InstanceId, PoolName, VolumeId};
-use basalt_runtime::{CommandRunner, spawn_blocking};
+use basalt_runtime::spawn_blocking;
 
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
 use super::trees::allocated;
 use super::{Base, DirStore, Inner};
 use crate::cancellation::Cancellation;
 use crate::{
-    Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
-    filesystem,
+    Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, Point, ROOTFS, Space,
+    StorageHost, Volumes, disk, filesystem,
 };
 
 impl DirStore {
     /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
-    pub(super) fn open(
-        pool: PoolName,
-        base: &Base,
-        state_dir: &Path,
-        runner: Arc<dyn CommandRunner>,
-    ) -> Result<Self, Error> {
+    pub(super) fn open(pool: PoolName, base: &Base, host: StorageHost) -> Result<Self, Error> {
+        let StorageHost { state_dir, runner, engine, .. } = host;
         let failed = |error| Error::io(format!("pool {pool}"), "open", error);
         let abilities = (base.find)(&base.path).map_err(failed)?;
         let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(failed)?;
         let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
-        let is_on_state_disk = device(&base.path).is_ok_and(|own| device(state_dir) == Ok(own));
-        let (temps, unused) = Default::default();
-        let inner =
-            Inner { pool, base: base.path.clone(), idmap_mounts, is_on_state_disk, runner, temps, unused, abilities };
+        let is_on_state_disk = device(&base.path).is_ok_and(|own| device(&state_dir) == Ok(own));
+        let (temps, unused, chain_locks) = Default::default();
+        let inner = Inner {
+            pool,
+            base: base.path.clone(),
+            idmap_mounts,
+            is_on_state_disk,
+            runner,
+            engine,
+            chain_locks,
+            temps,
+            unused,
+            abilities,
+        };
         for left in inner.names("tmp")? {
             inner.remove_temp(&inner.base.join("tmp").join(left));
         }
@@ -105,9 +111,10 @@ impl Volumes for DirStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         self.blocking("resize volume", move |inner| {
-            inner.require(id)?;
+            let layered = inner.stored(id, Point::Now)?.layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),
+                (Attached::Device { .. }, Some(size)) if layered => inner.grow_layers(id, size),
                 (Attached::Device { .. }, Some(size)) => disk::grow(&inner.volume(id), size),
                 (Attached::Device { .. }, None) => Ok(()),
             }
@@ -170,6 +177,9 @@ impl Inner {
     }
 
     pub(super) fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
+        if self.stamp(id)?.is_some_and(|stamp| stamp.layered) {
+            return self.attach_layers(&self.volume(id));
+        }
         disk::attach(&self.volume(id), self.idmap_mounts).map_err(|error| self.failed("attach volume", error))
     }
 
@@ -251,7 +261,7 @@ impl Inner {
                 // It must be on disk before the old volume goes.
                 filesystem::sync(&temp).map_err(|error| self.failed("sync", error))?;
             }
-            cancellation.commit(|| self.put(&temp, stamp.volume))
+            self.commit(volume.id, cancellation, || self.put(&temp, stamp.volume))
         });
         if made.is_err() || stamp.replaced {
             // It holds what is left of a failure, or the volume that was replaced.
@@ -269,15 +279,20 @@ impl Inner {
             if volume.content == Content::Files {
                 return Ok(());
             }
-            return disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.place());
+            disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.place())?;
+            return if volume.layered { self.wrap(temp) } else { Ok(()) };
         };
-        match trees.copy(&self.image(fp), temp, &STAMPS, &mut |_| {}) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Error::not_found(format!("image {fp} in {}", self.place())));
+        let missing = || Error::not_found(format!("image {fp} in {}", self.place()));
+        if volume.layered {
+            self.image(fp).try_exists().map_err(failed)?.then_some(()).ok_or_else(missing)?;
+            self.clone_image(temp, volume, fp)?;
+        } else {
+            match trees.copy(&self.image(fp), temp, &STAMPS, &mut |_| {}) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing()),
+                copied => copied.map_err(failed)?,
             }
-            copied => copied.map_err(failed)?,
+            disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &format!("image {fp}"))?;
         }
-        disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &format!("image {fp}"))?;
         // The stamp marks the volume as complete, so its content must be on disk first.
         trees.sync_copies(temp).map_err(failed)
     }

@@ -90,21 +90,24 @@ impl Inner {
             self.require(from)?;
             shift::recover(&self.volume(from).join(ROOTFS))?;
         }
-        let staged = self.stage()?;
+        let mut staged = self.stage()?;
         let mut copied = |bytes| progress.add(bytes);
         let mut fill = || {
             for (number, (old, new)) in (1..).zip(&selection.snapshots) {
-                let (source, target) = (self.directory_at(from, Point::Snapshot(*old))?, staged.snapshot(*new));
-                self.duplicate(&source, &target, &mut copied)?;
+                let (source, target) = (self.stored(from, Point::Snapshot(*old))?.directory, staged.snapshot(*new));
+                let layered = self.copy_state((from, Point::Snapshot(*old)), &target, to.layered, &mut copied)?;
                 let found = SnapshotStamp::read(&source).map_err(|error| self.failed("read stamp", error))?;
                 let guid = Some(found.map_or((*old).into(), |stamp| stamp.guid()));
                 let begun = found.and_then(|stamp| stamp.begun);
-                let stamp = SnapshotStamp { volume: to.id, snapshot: *new, number, guid, begun };
+                let stamp = SnapshotStamp { volume: to.id, snapshot: *new, number, guid, begun, layered };
                 self.stamp_snapshot(&target, stamp)?;
             }
-            self.duplicate(&self.directory_at(from, selection.point)?, &staged.volume(), &mut copied)
+            self.copy_state((from, selection.point), &staged.volume(), to.layered, &mut copied)
         };
-        let done = fill().and_then(|()| self.install(&staged, to, cancellation));
+        let done = fill().and_then(|layered| {
+            staged.layered = layered;
+            self.install(&staged, to, cancellation)
+        });
         drop(staged);
         self.remove_unused();
         done

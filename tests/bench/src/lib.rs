@@ -19,6 +19,7 @@ pub mod engine;
 pub mod etcd;
 pub mod front;
 pub mod growth;
+pub mod layers;
 pub mod listen;
 pub mod live;
 pub mod members;

@@ -9,13 +9,13 @@ use basalt_tests::testbed;
 
 use super::busy::Watch;
 use super::{
-    Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, live, members, micro, moves, northbound,
-    number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, span, streams, vms, web,
+    Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, layers, live, members, micro, moves,
+    northbound, number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, span, streams, vms, web,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 23] = [
+const PARTS: [Part; 24] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -37,6 +37,7 @@ const PARTS: [Part; 23] = [
     ("northbound", northbound::measure),
     ("snapshots", snapshots::measure),
     ("pools", pools::measure),
+    ("layers", layers::measure),
     ("web", web::measure),
     (SOAK, soak::measure),
 ];

@@ -25,7 +25,11 @@ pub(super) fn counted(node: &Node) -> Result<String> {
 
 /// Three nodes, with a virtual machine `v1` that counts. With `has_volume`, it has a disk volume and a CD.
 pub(super) fn counting(has_volume: bool) -> Result<Testbed> {
-    let bed = Testbed::cluster(&Options::real(3))?;
+    counting_in(Testbed::cluster(&Options::real(3))?, has_volume)
+}
+
+/// The same in an existing cluster.
+pub(super) fn counting_in(bed: Testbed, has_volume: bool) -> Result<Testbed> {
     let node = &bed.nodes[0];
     launch_vm(&bed, "v1", node, &SMALL)?;
     wait_for_agent(node, "v1")?;

@@ -39,6 +39,8 @@ pub(crate) fn new(state: &ClusterState, pool: &Pool, content: Content, given: Ma
 /// Whether a default of the pool means something for a volume with this content.
 fn has_use(content: Content, key: &str) -> bool {
     match content {
+        // Only root disks have layers.
+        _ if pool::VOLUME_BLOCK_TYPE.name().strip_prefix("volume.") == Some(key) => false,
         Content::Files => key != volume::SECURITY_SHARED.name(),
         Content::Block => !INITIAL.contains(&key) && !OWNERS.contains(&key),
         Content::Iso => false,

@@ -65,9 +65,12 @@ impl Library for VolumeSender {
             self.track(&store, source).await.map_err(refused)?;
             self.remove_earlier_rounds(&store, request).await.map_err(refused)?;
         }
+        let has_layers = !at_once && store.has_layers(source).await;
         let (held, freeze) = match self.hold(&ask, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
-            Err(StepError::Refused(_)) if at_once => (self.hold(&ask, true).await.map_err(refused)?, Freeze::Always),
+            Err(StepError::Refused(_)) if at_once || has_layers => {
+                (self.hold(&ask, true).await.map_err(refused)?, Freeze::Always)
+            }
             // What changes meanwhile is sent again.
             Err(StepError::Refused(_)) if is_round(request) => {
                 (self.hold(&ask, true).await.map_err(refused)?, Freeze::Never)

@@ -32,12 +32,31 @@ pub(crate) async fn new_volume(
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::pool::Pool;
+    use basalt_model::Epoch;
+    use basalt_model::instance::Kind;
+    use basalt_model::pool::{Pool, PoolKind};
     use basalt_model::testing::{self, map};
-    use basalt_pools::layout::accounting;
+    use basalt_pools::layout::{accounting, root};
     use basalt_storage::Accounting;
 
     use super::*;
+
+    #[test]
+    fn only_qemu_gets_layers_and_only_in_directories() {
+        let is_layered = |(kind, format): (PoolKind, &str), guest: Kind, engine: &str| {
+            let pool = Pool { kind, config: map(&[("volume.block.type", format)]), ..testing::pool("p") };
+            let (mut state, mut instance) = (ClusterState::default(), testing::instance("v1"));
+            state.pools.insert(pool.name.clone(), pool);
+            (instance.spec.kind, instance.spec.config) = (guest, map(&[("vm.engine", engine)]));
+            instance.spec.devices.insert("root".into(), map(&[("type", "disk"), ("path", "/"), ("pool", "p")]));
+            root_volume(&state, &instance, Epoch(1), &root(&state, &instance).unwrap()).layered
+        };
+        assert!(is_layered((PoolKind::Dir, "qcow2"), Kind::VirtualMachine, "qemu"));
+        assert!(!is_layered((PoolKind::Dir, "raw"), Kind::VirtualMachine, "qemu"));
+        assert!(!is_layered((PoolKind::Btrfs, "qcow2"), Kind::VirtualMachine, "qemu"));
+        assert!(!is_layered((PoolKind::Dir, "qcow2"), Kind::VirtualMachine, "micro"));
+        assert!(!is_layered((PoolKind::Dir, "qcow2"), Kind::Container, "qemu"));
+    }
 
     #[test]
     fn root_volumes_follow_the_defaults_of_their_pool() {

@@ -211,11 +211,12 @@ impl FakeHost {
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
         let first = self.lock().listener.replace(listener).is_none();
         let Some(directory) = self.directory.clone().filter(|_| first) else { return };
+        // Not in the thread: until the pipe is open, wake-ups are dropped.
+        let Ok(mut wake) = open_wake(&directory, true) else { return };
         let host = Arc::downgrade(self);
         // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends
         // one.
         std::thread::spawn(move || {
-            let Ok(mut wake) = open_wake(&directory, true) else { return };
             let mut bytes = [0u8; 16];
             while wake.read_exact(&mut bytes).is_ok() {
                 let Some(host) = host.upgrade() else { return };

@@ -72,6 +72,7 @@ impl QemuDriver {
             }
         }
         let failed = |detail| Error::Step { id, doing: CHANGE, detail, source: None };
+        self.follow_growth(id, &record, &wanted).await.map_err(|why| failed(chain(&*why)))?;
         let tpm = guest.vm()?.tpm.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.tpm_waits(tpm)).map(failed));
         let directories = self.leave_directories(guest, &record, (&wanted, &unknown)).await;

@@ -17,6 +17,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Stamp, Started, Starting};
 use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
+use basalt_layers::Chain;
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{chain, ignore_missing, spawn_blocking};
 use basalt_vm::agent::cd;
@@ -33,7 +34,7 @@ use super::recorded::{Hardware, READ};
 use super::vm_record::VmRecord;
 use super::{QemuDriver, agent_status, merge, qmp_error};
 use crate::firmware::Firmware;
-use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};
+use crate::hardware::{self, Devices, Drive, FileSystem, Recorded, SCREEN_SOCKET, Setup};
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
@@ -180,6 +181,7 @@ impl QemuDriver {
         last: Option<Started>,
     ) -> Result<(), Error> {
         let (id, directory, vsock) = (guest.id, self.directory(guest.id), Vsock::of_host());
+        let _layers = self.layer_locks.lock(id).await;
         let (command, nodes) = self.command(guest, hardware, &vsock).await?;
         let record = VmRecord {
             arrives: hardware.arrives,
@@ -263,6 +265,9 @@ impl QemuDriver {
         let nodes = self.choose_nodes(guest)?;
         share::prepare(&*self.host.runner, guest, mounts(guest)).await?;
         let processor = self.cpu_options(hardware.recorded.processor.as_ref(), hardware.cpu.as_ref()).await?;
+        let layers = hardware.devices.root().map_or(Ok(None), Drive::layers);
+        let layers = layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::check).map(|()| layers));
+        let layers = layers.map_err(step(id, "open the layers of its root disk"))?;
         let setup = Setup {
             directory: directory.path(),
             version,
@@ -274,6 +279,7 @@ impl QemuDriver {
             vhost_net: Path::new(hardware::VHOST).exists(),
             serves_screen: self.serves_screen(&program, vm).await?,
             devices: &hardware.devices,
+            layers: layers.as_ref(),
             nodes: &nodes,
             arrives: hardware.arrives,
         };

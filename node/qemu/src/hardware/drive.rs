@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, Medium, Vm};
+use basalt_layers::{Cache, Chain};
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
 use basalt_vm::agent::cd;
 use basalt_vm::disk;
@@ -40,9 +41,26 @@ pub(crate) struct Drive {
 }
 
 impl Drive {
-    /// The root disk, in the file or device at `path`.
+    /// The root disk, in the file, device or directory of layers at `path`.
     pub(crate) fn root(path: &Path) -> Result<Self, Error> {
-        Drive::of(ROOT, path, false).map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
+        let sized =
+            |drive: Drive| Ok(Drive { size: drive.layers()?.map_or(drive.size, |chain| chain.top.size), ..drive });
+        let drive = Drive::of(ROOT, path, false).and_then(sized);
+        drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
+    }
+
+    /// The layers that are listed for it now, if it consists of layers.
+    pub(crate) fn layers(&self) -> io::Result<Option<Chain>> {
+        self.path.is_dir().then(|| Chain::read(&self.path)).transpose()
+    }
+
+    pub(crate) fn cache(&self) -> Cache {
+        Cache { direct: self.direct, no_flush: self.io.cache == DiskCache::Unsafe }
+    }
+
+    /// Waits until what QEMU has written is on the host's disk. Blocks.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        File::open(self.layers()?.map_or_else(|| self.path.clone(), |chain| chain.path(&chain.top)))?.sync_all()
     }
 
     /// A disk of the instance other than its root, in a VM of this revision.
@@ -119,20 +137,26 @@ impl Drive {
 
     /// The host's side. QEMU opens the disk as `filename`.
     pub(crate) fn node(&self, filename: &str) -> Value {
-        let (driver, aio) =
-            (if self.block { "host_device" } else { "file" }, if self.direct { "native" } else { "threads" });
-        let cache = json!({ "direct": self.direct, "no-flush": self.io.cache == DiskCache::Unsafe });
-        let mut file = json!({
-            "driver": driver, "filename": filename, "aio": aio, "discard": "unmap", "cache": cache,
-        });
+        let mut file = self.cache().file(filename);
+        file["discard"] = "unmap".into();
+        if self.block {
+            file["driver"] = "host_device".into();
+        }
         if self.medium == Medium::Shared {
             // By itself, QEMU would keep other VMs away.
             file["locking"] = "off".into();
         }
-        json!({
-            "driver": "raw", "node-name": self.id(), "read-only": self.readonly, "discard": "unmap", "cache": cache,
-            "file": file,
-        })
+        self.node_on(file)
+    }
+
+    /// The node with the disk's name, on another one: the options of that, or its name.
+    pub(crate) fn node_on(&self, file: Value) -> Value {
+        let mut node = json!({
+            "driver": "raw", "node-name": self.id(), "read-only": self.readonly, "discard": "unmap",
+            "cache": self.cache().options(),
+        });
+        node["file"] = file;
+        node
     }
 
     /// The device that the guest sees, in this place, without its names.

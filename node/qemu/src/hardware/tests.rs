@@ -45,6 +45,7 @@ fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
 fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
     Setup {
         directory: Path::new("/s/qemu/1"),
+        layers: None,
         version: Version(10, 0, 2),
         accelerator: Accelerator::Tcg,
         board: NEWEST,

@@ -59,6 +59,11 @@ commands! {
     /// Its arguments are those of `-blockdev`.
     BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> Done;
     BlockdevDel { node_name: String } = "blockdev-del" -> Done;
+    /// Puts `overlay` in the place of `node`, which is flushed and becomes its backing node.
+    BlockdevSnapshot { node: String, overlay: String } = "blockdev-snapshot" -> Done;
+    /// Gives a node these options; omitted ones are reset.
+    BlockdevReopen { options: [Value; 1] } = "blockdev-reopen" -> Done;
+    QueryNamedBlockNodes { flat: bool } = "query-named-block-nodes" -> Vec<BlockNode>;
     /// Notifies the guest that a disk has grown to `size` bytes.
     BlockResize { node_name: String, size: u64 } = "block_resize" -> Done;
     /// Limits what the guest may read from a disk, and write to it.
@@ -192,6 +197,13 @@ pub(crate) struct MemoryDeviceData {
     pub(crate) size: u64,
     /// The requested amount, subject to the guest's cooperation.
     pub(crate) requested_size: u64,
+}
+
+/// A node of the block graph.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct BlockNode {
+    pub(crate) node_name: String,
 }
 
 /// Work in the background.

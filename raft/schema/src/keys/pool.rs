@@ -1,9 +1,9 @@
 //! Keys of storage pools.
 
-use super::check::{self, BOOL, LINE, MODE, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number};
+use super::check::{self, BOOL, LINE, MODE, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, one_of};
 use super::parse::Span;
-use super::{Entry, Family, OptionalKey, table};
-use crate::level::LEVEL_9;
+use super::{Entry, Family, Key, OptionalKey, table};
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::schedule::Schedule;
 
 table! {
@@ -22,6 +22,10 @@ table! {
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
     SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory managed by Basalt",
         "Path, device or dataset that holds the pool; per member.", local, checked_since(LEVEL_9);
+    VOLUME_BLOCK_TYPE: Key<&'static str> = "volume.block.type", one_of(&["raw", "qcow2"]), "raw",
+        "Experimental, dir pools only: with qcow2, new root disks of QEMU VMs consist of layers, so that launches, \
+         snapshots and copies share data.",
+        live, since(LEVEL_10);
     VOLUME_INITIAL_GID: OptionalKey<u32> = "volume.initial.gid", number(0, 4_294_967_294), "0",
         "Default of initial.gid.", live, since(LEVEL_9);
     VOLUME_INITIAL_MODE: OptionalKey<u32> = "volume.initial.mode", MODE, "711",

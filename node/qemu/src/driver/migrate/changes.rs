@@ -36,6 +36,15 @@ pub(super) fn second(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
 
+/// What the [`second`] node of a disk reads.
+#[derive(Debug)]
+pub(super) enum Source {
+    /// The raw disk, opened again.
+    File(File),
+    /// The node of its top layer. Opening that file again would miss the metadata that QEMU has cached.
+    Layer(String),
+}
+
 /// A disk of a VM that is copied.
 #[derive(Debug)]
 pub(super) struct Changes {
@@ -69,9 +78,8 @@ impl Changes {
         Qmp::connect(&self.socket, CONNECT_TIMEOUT).await
     }
 
-    /// Connects QEMU to the target's disk at `server`. `disk` is the [`second`] one here, and `file` is the result of
-    /// opening it.
-    pub(super) async fn connect(&self, server: &Path, (disk, file): (&Drive, &File)) -> Result<(), QmpError> {
+    /// Connects QEMU to the target's disk at `server`. `disk` is the [`second`] one here.
+    pub(super) async fn connect(&self, server: &Path, disk: &Drive, source: &Source) -> Result<(), QmpError> {
         let mut qmp = self.qmp().await?;
         self.forget(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
@@ -81,12 +89,19 @@ impl Changes {
             "detect-zeroes": "unmap",
         });
         qmp.run(&BlockdevAdd { node }).await?;
-        let named = |filename: &str| {
-            let mut node = disk.node(filename);
+        let named = |mut node: Value| {
             node["node-name"] = self.here().into();
             node
         };
-        qmp.add_disk(file, named).await?;
+        match source {
+            Source::File(file) => qmp.add_disk(file, |filename| named(disk.node(filename))).await?,
+            Source::Layer(top) => {
+                let mut node = named(disk.node_on(top.as_str().into()));
+                // The copy would otherwise forbid writes to the layer.
+                node["force-share"] = true.into();
+                qmp.run(&BlockdevAdd { node }).await?;
+            }
+        }
         qmp.run(&BlockDirtyBitmapAdd { node: self.here(), name: CHANGES }).await.map(drop)
     }
 

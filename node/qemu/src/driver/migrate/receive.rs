@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, nbd, pair, pump, split, went_on};
 use crate::driver::{QemuDriver, qmp_error};
-use crate::hardware::{Device, Devices, Interface, guest_name};
+use crate::hardware::{Device, Devices, Drive, Interface, guest_name};
 use crate::qmp::{
     BlockExportAdd, Getfd, MigrateIncoming, MigrateSetParameters, NbdServerStart, NbdServerStop, Qmp, QmpError,
     QueryMigrate, QueryStatus, RunState,
@@ -179,9 +179,7 @@ impl QemuDriver {
     /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
     async fn written(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.vm_record(id)?.devices;
-        let paths: Vec<PathBuf> =
-            drives(devices.as_ref()).filter(|drive| !drive.readonly).map(|drive| drive.path.clone()).collect();
-        let sync = move || paths.iter().try_for_each(|path| File::open(path)?.sync_all());
+        let sync = move || drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
         let synced = spawn_blocking("sync disks", sync).await;
         synced.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, "write its disk"))
     }

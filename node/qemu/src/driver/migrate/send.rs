@@ -15,9 +15,10 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 
-use super::changes::{self, Changes};
+use super::changes::{self, Changes, Source};
 use super::slowdown::Slowdown;
 use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
+use crate::driver::layers::follow;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{guest_name, user};
 use crate::qmp::{
@@ -68,12 +69,20 @@ impl QemuDriver {
         // One after the other: each has the socket until QEMU is connected.
         for (device, line) in disks {
             let connect = "connect its disk";
-            let disk = drives(devices.as_ref()).find(|drive| drive.name == device).map(changes::second);
-            let disk = disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
-            let file = disk.open().map_err(step(id, connect))?;
+            let first = drives(devices.as_ref()).find(|drive| drive.name == device);
+            let first = first.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
+            let (disk, _layers) = (changes::second(first), self.layer_locks.lock(id).await);
+            let source = match first.layers().map_err(step(id, connect))? {
+                None => Source::File(disk.open().map_err(step(id, connect))?),
+                Some(chain) => {
+                    let followed = async { follow(&mut self.qmp(id).await?, first, &chain).await };
+                    followed.await.map_err(std::io::Error::other).map_err(step(id, connect))?;
+                    Source::Layer(chain.top.top_name())
+                }
+            };
             pumps.push(self.serve_disk(id, line).map_err(step(id, connect))?);
             let copied = self.changes(id, device);
-            let connected = copied.connect(&self.directory(id).file(DISK_SOCKET), (&disk, &file)).await;
+            let connected = copied.connect(&self.directory(id).file(DISK_SOCKET), &disk, &source).await;
             connected.map_err(qmp_error(id, connect))?;
             changes.push(copied);
         }

@@ -200,7 +200,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
     let work = async {
         // The second time, an agent was killed in between.
         for _ in 0..2 {
-            changes.connect(Path::new("/disk.sock"), (&disk, &file)).await.unwrap();
+            changes.connect(Path::new("/disk.sock"), &disk, &Source::File(file.try_clone().unwrap())).await.unwrap();
             let mut fake = fake.lock().unwrap();
             assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [THERE, HERE]);
             // QEMU has locked the disk for the VM, which is the only one that writes to it.

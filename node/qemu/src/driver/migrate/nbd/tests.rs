@@ -9,7 +9,7 @@ use tokio::net::UnixListener;
 
 use super::*;
 use crate::driver::CONNECT_TIMEOUT;
-use crate::driver::migrate::changes::{Changes, second};
+use crate::driver::migrate::changes::{Changes, Source, second};
 use crate::driver::migrate::receive::connect_disks;
 use crate::driver::migrate::{CHANGES, POLL, READY, ROOT, pump};
 use crate::hardware::Drive;
@@ -79,10 +79,12 @@ async fn migrate(source: &Drive, target: &Drive) {
     let _target =
         spawn("target", connect_disks(target.path.with_extension("nbd"), vec![(ROOT.into(), Box::new(theirs))]));
     let (listener, read) = (UnixListener::bind(&socket).unwrap(), second(source));
-    let (changes, file) =
-        (Changes { socket: source.path.with_extension("qmp"), device: ROOT.into() }, read.open().unwrap());
+    let (changes, file) = (
+        Changes { socket: source.path.with_extension("qmp"), device: ROOT.into() },
+        Source::File(read.open().unwrap()),
+    );
     let accepted = async { pump("source", listener.accept().await.unwrap().0, Box::new(ours)) };
-    let (connected, _source) = tokio::join!(changes.connect(&socket, (&read, &file)), accepted);
+    let (connected, _source) = tokio::join!(changes.connect(&socket, &read, &file), accepted);
     connected.unwrap();
     // What the guest does in each round, and the MiB that the target holds afterwards.
     let rounds: [(&[&str], u64); 4] = [

@@ -1,0 +1,173 @@
+//! The list of a disk's layers. Everything here blocks.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use basalt_runtime::ignore_missing;
+use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// Name of the list, in the directory of the layers.
+pub(crate) const LIST: &str = "list.json";
+const NEW_LIST: &str = "list.json.new";
+/// QEMU locks this byte of a file that it may write to.
+const WRITE_LOCK: u64 = 101;
+
+/// Offsets in a qcow2 header.
+const L1_ENTRIES: usize = 36;
+const L1_OFFSET: usize = 40;
+const INCOMPATIBLE_FEATURES: usize = 72;
+const HEADER: usize = 80;
+const EXTERNAL_DATA_FILE: u64 = 1 << 2;
+/// QEMU's own limit for the first-level table, in bytes.
+const LARGEST_L1: u64 = 32 << 20;
+
+/// The format of a layer. Only the lowest one can be raw.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    Raw,
+    Qcow2,
+}
+
+impl Format {
+    /// QEMU's name for it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Format::Raw => "raw",
+            Format::Qcow2 => "qcow2",
+        }
+    }
+}
+
+/// One file of a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    pub id: Uuid,
+    pub format: Format,
+    /// Virtual size in bytes. No layer is smaller than the one below it.
+    pub size: u64,
+}
+
+impl Layer {
+    /// A layer with a new id.
+    pub fn new(format: Format, size: u64) -> Self {
+        Layer { id: Uuid::new_v4(), format, size }
+    }
+
+    /// The name of its file.
+    pub fn file_name(&self) -> String {
+        format!("{}.{}", self.id, self.format.as_str())
+    }
+}
+
+/// The layers of a disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    /// Holds the files and the list.
+    pub directory: PathBuf,
+    /// The layers below the top one, lowest first.
+    pub lower: Vec<Layer>,
+    pub top: Layer,
+}
+
+impl Chain {
+    /// Returns the chain of these layers, lowest first, if there are any.
+    pub fn of(directory: &Path, layers: &[Layer]) -> Option<Self> {
+        let (top, lower) = layers.split_last()?;
+        Some(Chain { directory: directory.to_owned(), lower: lower.to_vec(), top: *top })
+    }
+
+    /// Reads the list in a directory.
+    pub fn read(directory: &Path) -> io::Result<Self> {
+        let layers: Vec<Layer> = serde_json::from_slice(&std::fs::read(directory.join(LIST))?)?;
+        Chain::of(directory, &layers).ok_or_else(|| invalid(format!("{} lists no layers", directory.display())))
+    }
+
+    /// Replaces the list atomically, and syncs it together with the directory entries of new layers.
+    pub fn write(&self) -> io::Result<()> {
+        let (new, directory) = (self.directory.join(NEW_LIST), File::open(&self.directory)?);
+        let mut file = File::create(&new)?;
+        file.write_all(&serde_json::to_vec(&self.layers())?)?;
+        file.sync_data()?;
+        directory.sync_all()?;
+        std::fs::rename(new, self.directory.join(LIST))?;
+        directory.sync_all()
+    }
+
+    /// All layers, lowest first.
+    pub fn layers(&self) -> Vec<Layer> {
+        self.lower.iter().copied().chain([self.top]).collect()
+    }
+
+    /// The file of a layer.
+    pub fn path(&self, layer: &Layer) -> PathBuf {
+        self.directory.join(layer.file_name())
+    }
+
+    /// Removes the files that it does not list.
+    pub fn remove_unlisted(&self) -> io::Result<()> {
+        let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST.to_owned()]).collect();
+        for entry in std::fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            if !listed.iter().any(|name| entry.file_name() == name.as_str()) {
+                ignore_missing(std::fs::remove_file(entry.path()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a program of QEMU has one of these layers open for writing.
+    pub fn has_writer(&self, layers: &[Layer]) -> io::Result<bool> {
+        let (typ, offset_type) = (FlockType::WriteLock, FlockOffsetType::Set);
+        let wanted = Flock { start: WRITE_LOCK, length: 1, pid: None, typ, offset_type };
+        for layer in layers {
+            if fcntl_getlk(File::open(self.path(layer))?, &wanted)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Refuses layers that refer to a data file. Programs open the chain as root, and QEMU, which has dropped its
+    /// privileges by the time that it writes, could have named any file of the host.
+    pub fn check(&self) -> io::Result<()> {
+        for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
+            let path = self.path(layer);
+            if field::<8>(&header(&File::open(&path)?)?, INCOMPATIBLE_FEATURES) & EXTERNAL_DATA_FILE != 0 {
+                return Err(invalid(format!("{} refers to an external data file", path.display())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the chain has the same content without its top layer. Unflushed writes of a guest are not seen.
+    pub fn has_empty_top(&self) -> io::Result<bool> {
+        if self.lower.last().is_none_or(|below| below.size != self.top.size) {
+            return Ok(false);
+        }
+        let file = File::open(self.path(&self.top))?;
+        let header = header(&file)?;
+        let length = (field::<4>(&header, L1_ENTRIES) * 8).min(LARGEST_L1);
+        let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+        file.read_exact_at(&mut table, field::<8>(&header, L1_OFFSET))?;
+        Ok(table.iter().all(|byte| *byte == 0))
+    }
+}
+
+fn header(file: &File) -> io::Result<[u8; HEADER]> {
+    let mut header = [0; HEADER];
+    file.read_exact_at(&mut header, 0).map(|()| header)
+}
+
+/// The big-endian number of `N` bytes at an offset.
+fn field<const N: usize>(header: &[u8; HEADER], at: usize) -> u64 {
+    header[at..at + N].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
+}
+
+fn invalid(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}

@@ -1,0 +1,85 @@
+//! Chooses the frozen layers to merge.
+//!
+//! To bound the cost, a layer is rewritten only if those above it amount to half its size. Layers that could be merged
+//! therefore take at most twice the space of the lowest one.
+
+use std::collections::HashMap;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+
+use uuid::Uuid;
+
+use crate::{Chain, Layer};
+
+/// With this many layers, the upper half is merged even though snapshots keep their own: each layer slows down reads.
+pub const MOST_LAYERS: usize = 32;
+
+/// What is known of a layer's file.
+#[derive(Debug, Clone, Copy)]
+struct Usage {
+    bytes: u64,
+    links: u64,
+}
+
+/// The chains of one volume: its own first, then those of its snapshots.
+#[derive(Debug)]
+pub struct Family {
+    chains: Vec<Vec<Layer>>,
+    usage: HashMap<Uuid, Usage>,
+}
+
+impl Family {
+    /// Measures the layers of these chains. Blocks.
+    pub fn measure(chains: &[Chain]) -> io::Result<Self> {
+        let mut usage = HashMap::new();
+        for chain in chains {
+            for layer in chain.layers() {
+                let found = std::fs::metadata(chain.path(&layer))?;
+                usage.insert(layer.id, Usage { bytes: found.blocks() * 512, links: found.nlink() });
+            }
+        }
+        Ok(Family { chains: chains.iter().map(Chain::layers).collect(), usage })
+    }
+
+    /// The space that these layers take.
+    pub fn bytes(&self, layers: &[Layer]) -> u64 {
+        layers.iter().filter_map(|layer| self.usage.get(&layer.id)).map(|usage| usage.bytes).sum()
+    }
+
+    /// Whether nothing needs `lower` without `upper` on it, and merging the two would release both files.
+    fn are_inseparable(&self, lower: &Layer, upper: &Layer) -> bool {
+        let with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
+        let pairs = self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
+        let is_private = |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == with(layer));
+        [lower, upper].into_iter().all(|layer| with(layer) == pairs as u64 && is_private(layer))
+    }
+
+    /// Extends a range downwards, by each layer that is `allowed` and small enough.
+    fn extend(&self, chain: &[Layer], mut range: Range<usize>, allowed: impl Fn(usize) -> bool) -> Range<usize> {
+        while let Some(next) = range.start.checked_sub(1)
+            && allowed(next)
+            && self.bytes(&chain[next..=next]) <= 2 * self.bytes(&chain[range.clone()])
+        {
+            range.start = next;
+        }
+        range
+    }
+
+    /// The index of a chain, and the layers in it to merge next.
+    pub fn next_merge(&self) -> Option<(usize, Range<usize>)> {
+        for (index, chain) in self.chains.iter().enumerate() {
+            let frozen = if index == 0 { chain.len() - 1 } else { chain.len() };
+            for end in (2..=frozen).rev() {
+                let range =
+                    self.extend(chain, end - 1..end, |next| self.are_inseparable(&chain[next], &chain[next + 1]));
+                if range.len() > 1 {
+                    return Some((index, range));
+                }
+            }
+        }
+        let own = self.chains.first().filter(|own| own.len() >= MOST_LAYERS)?;
+        // Not the lowest layer, which is usually the image.
+        Some((0, self.extend(own, MOST_LAYERS / 2..own.len() - 1, |next| next > 0)))
+    }
+}

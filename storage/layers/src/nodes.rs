@@ -1,0 +1,118 @@
+//! Layers as nodes of QEMU's block graph. Names follow from the layers, so a restarted agent recognises the nodes.
+
+use serde_json::{Value, json};
+
+use crate::{Chain, Format, Layer};
+
+const FROZEN: &str = "frozen-";
+const TOP: &str = "top-";
+const FILE: &str = "file-";
+
+/// How the files are accessed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cache {
+    /// Whether to bypass the host's page cache.
+    pub direct: bool,
+    /// Whether to ignore flush requests.
+    pub no_flush: bool,
+}
+
+impl Cache {
+    /// The option `cache` of a node.
+    pub fn options(self) -> Value {
+        json!({ "direct": self.direct, "no-flush": self.no_flush })
+    }
+
+    /// The node of a regular file.
+    pub fn file(self, filename: &str) -> Value {
+        let aio = if self.direct { "native" } else { "threads" };
+        json!({ "driver": "file", "filename": filename, "aio": aio, "cache": self.options() })
+    }
+}
+
+/// Whether a node with this name belongs to a layer.
+pub fn is_layer_node(name: &str) -> bool {
+    [FROZEN, TOP, FILE].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// QEMU accepts 31 characters.
+fn name(prefix: &str, id: u128) -> String {
+    format!("{prefix}{:024x}", id >> 32)
+}
+
+impl Layer {
+    /// The name of its node while it is writable.
+    pub fn top_name(&self) -> String {
+        name(TOP, self.id.as_u128())
+    }
+
+    /// The name of the node of its file then.
+    pub fn file_node_name(&self) -> String {
+        name(FILE, self.id.as_u128())
+    }
+
+    /// The node of its writable file. It is separate from the format's node, which then can be reopened alone: QEMU has
+    /// no permission to open the file again.
+    pub fn file_node(&self, filename: &str, cache: Cache) -> Value {
+        let mut node = cache.file(filename);
+        node["node-name"] = self.file_node_name().into();
+        node["discard"] = "unmap".into();
+        if self.format == Format::Qcow2 {
+            // Writes that extend the file complete synchronously, and then the native AIO of QEMU 10.0 recurses: a series of
+            // them overflows its stack.
+            node["aio"] = "threads".into();
+        }
+        node
+    }
+
+    /// Its writable node, on that of its file and on the node `backing`.
+    pub fn top_node(&self, backing: Option<String>, cache: Cache) -> Value {
+        let node = json!({
+            "node-name": self.top_name(), "read-only": false, "discard": "unmap", "file": self.file_node_name(),
+        });
+        self.with_format(node, backing, cache)
+    }
+
+    fn with_format(&self, mut node: Value, backing: Option<String>, cache: Cache) -> Value {
+        node["driver"] = self.format.as_str().into();
+        node["cache"] = cache.options();
+        if self.format == Format::Qcow2 {
+            // Even if it is null, which overrides the header.
+            node["backing"] = backing.into();
+        }
+        node
+    }
+}
+
+impl Chain {
+    /// The name of the read-only node for the lowest `count` layers, if there are any. It depends on all of them, because
+    /// a merge changes what is below a layer.
+    pub fn frozen_name(&self, count: usize) -> Option<String> {
+        let ids = self.layers().into_iter().take(count).map(|layer| layer.id.as_u128());
+        ids.reduce(|all, id| all ^ id).map(|ids| name(FROZEN, ids))
+    }
+
+    /// The read-only node of the layer with this index. It takes no locks: QEMU opens a layer that it has just frozen
+    /// before it closes the writable node.
+    pub fn frozen_node(&self, index: usize, filename: &str, cache: Cache) -> Value {
+        let mut file = cache.file(filename);
+        file["locking"] = "off".into();
+        let node = json!({ "node-name": self.frozen_name(index + 1), "read-only": true, "file": file });
+        self.lower.get(index).unwrap_or(&self.top).with_format(node, self.frozen_name(index), cache)
+    }
+
+    /// All nodes for a command line, each after those that it refers to, and the name of the last one.
+    pub fn nodes(&self, writable: bool, cache: Cache) -> (Vec<Value>, String) {
+        let filename = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
+        let frozen = |(index, layer)| self.frozen_node(index, &filename(layer), cache);
+        let mut nodes: Vec<Value> = self.lower.iter().enumerate().map(frozen).collect();
+        let (below, top) = (self.lower.len(), &self.top);
+        if writable {
+            nodes.extend([top.file_node(&filename(top), cache), top.top_node(self.frozen_name(below), cache)]);
+            (nodes, top.top_name())
+        } else {
+            nodes.push(frozen((below, top)));
+            (nodes, self.frozen_name(below + 1).unwrap_or_default())
+        }
+    }
+}

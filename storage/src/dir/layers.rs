@@ -1,0 +1,293 @@
+//! Volumes and snapshots whose disk consists of [qcow2 layers](basalt_layers).
+//!
+//! ```text
+//! <volume or snapshot>/volume.json or snapshot.json   the stamp, which says that it has layers
+//!                      layers/                        the chain
+//!                      files/                         all that a raw volume has beside its disk
+//! ```
+//! Only the stamp makes a directory layered. Content from outside arrives raw and is then moved to `files`, so that only
+//! files made here are opened as qcow2. Readers get the disk raw, from a FUSE export.
+//!
+//! **Failure.** A layer's file exists before it is listed, and is removed only when neither the list nor QEMU has it. Each
+//! operation first completes an interrupted one. Everything here blocks.
+
+mod merge;
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use basalt_layers::{Chain, Export, Followed, Format, Layer};
+use basalt_model::{Fingerprint, VolumeId};
+use basalt_runtime::Invocation;
+use tokio::runtime::Handle;
+use tokio::sync::OwnedMutexGuard;
+
+use super::stamp::STAMPS;
+use super::{Inner, make_directory};
+use crate::disk::{self, DISK};
+use crate::{Attached, Content, Error, NewVolume, Point, TreeView};
+
+const LAYERS: &str = "layers";
+const FILES: &str = "files";
+/// Subclusters of 4 KiB keep scattered writes from allocating whole clusters.
+const OPTIONS: &str = "extended_l2=on,cluster_size=128k";
+
+/// The directory of a complete volume or snapshot.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) directory: PathBuf,
+    pub(super) layered: bool,
+}
+
+/// Serialises changes of each volume's chains, and the opening of their files. Never held during a long copy.
+#[derive(Debug, Default)]
+pub(super) struct ChainLocks(Mutex<HashMap<VolumeId, Weak<tokio::sync::Mutex<()>>>>);
+
+impl ChainLocks {
+    pub(super) fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock: Arc<_> = all.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(id, Arc::downgrade(&lock));
+        drop(all);
+        lock.blocking_lock_owned()
+    }
+}
+
+impl Inner {
+    fn chain(&self, directory: &Path) -> Result<Chain, Error> {
+        Chain::read(&directory.join(LAYERS)).map_err(|error| self.failed("read layers", error))
+    }
+
+    pub(super) fn attach_layers(&self, directory: &Path) -> Result<Attached, Error> {
+        let Chain { directory: disk, top, .. } = self.chain(directory)?;
+        let state = disk::state(&directory.join(FILES)).map_err(|error| self.failed("attach volume", error))?;
+        Ok(Attached::Device { disk, state, size: top.size })
+    }
+
+    /// Fills a new directory with a volume whose lowest layer is the disk of an image.
+    pub(super) fn clone_image(&self, directory: &Path, volume: &NewVolume, fp: &Fingerprint) -> Result<(), Error> {
+        let (image, origin) = (self.image(fp), format!("image {fp}"));
+        let base = Layer::new(Format::Raw, disk::check(&image, Content::Block, &origin)?);
+        let size = disk::new_size(base.size, volume.size, disk::DEFAULT_SIZE, &origin)?;
+        let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top: base };
+        let link = || {
+            make_layout(directory)?;
+            self.abilities.trees.copy(&image, &directory.join(FILES), &[&STAMPS[..], &[DISK]].concat(), &mut |_| {})?;
+            std::fs::hard_link(image.join(DISK), chain.path(&base))
+        };
+        link().map_err(|error| self.failed("fill volume", error))?;
+        self.push(chain, size, true).map(drop)
+    }
+
+    /// Turns a raw volume under construction into one whose only layer is its disk.
+    pub(super) fn wrap(&self, directory: &Path) -> Result<(), Error> {
+        let wrap = || {
+            let found = std::fs::symlink_metadata(directory.join(DISK))?;
+            if found.nlink() > 1 {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has a second name"));
+            }
+            let (aside, files) = (self.temp_path(), directory.join(FILES));
+            std::fs::rename(directory, &aside)?;
+            make_layout(directory).and_then(|()| std::fs::rename(&aside, &files)).inspect_err(|_| {
+                self.remove_temp(&aside);
+            })?;
+            let top = Layer::new(Format::Raw, found.len());
+            let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top };
+            std::fs::rename(files.join(DISK), chain.path(&top))?;
+            chain.write()?;
+            File::open(directory)?.sync_all()
+        };
+        wrap().map_err(|error| self.failed("prepare layers", error))
+    }
+
+    /// Moves an unused volume to the new directory `to` as a raw one, if that needs no copy. Returns whether it did.
+    pub(super) fn unwrap_into(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
+        let _held = self.chain_locks.lock(id);
+        let chain = self.chain(&self.volume(id))?;
+        if !chain.lower.is_empty() {
+            return Ok(false);
+        }
+        let taken = self.temp_path();
+        let moved = std::fs::rename(self.volume(id), &taken)
+            .and_then(|()| std::fs::rename(taken.join(FILES), to))
+            .and_then(|()| std::fs::rename(taken.join(LAYERS).join(chain.top.file_name()), to.join(DISK)));
+        self.remove_temp(&taken);
+        moved.map(|()| true).map_err(|error| self.failed("prepare refresh", error))
+    }
+
+    /// Gives a new volume that has only frozen layers its top layer. `origin` is named in errors.
+    pub(super) fn add_top(&self, directory: &Path, size: Option<u64>, origin: &str) -> Result<(), Error> {
+        let chain = self.chain(directory)?;
+        let size = disk::new_size(chain.top.size, size, 0, origin)?;
+        self.push(chain, size, true).map(drop)
+    }
+
+    /// Copies a layered state to the new directory `to`: as links to frozen layers, or else raw. The disk is copied as it
+    /// is at one moment, even if its guest runs.
+    pub(super) fn copy_layers(
+        &self,
+        (id, point): (VolumeId, Point),
+        to: &Path,
+        layered: bool,
+        copied: &mut dyn FnMut(u64),
+    ) -> Result<(), Error> {
+        if point == Point::Now {
+            self.shorten_chain(id)?;
+        }
+        let (held, from) = (self.chain_locks.lock(id), self.stored(id, point)?.directory);
+        let chain = if point == Point::Now { self.freeze(id)? } else { self.chain(&from)? };
+        let failed = |error| self.failed("copy volume", error);
+        if layered {
+            let linked = Chain { directory: to.join(LAYERS), ..chain.clone() };
+            let link = |layer: &Layer| std::fs::hard_link(chain.path(layer), linked.path(layer));
+            make_layout(to).and_then(|()| chain.layers().iter().try_for_each(link)).map_err(failed)?;
+            linked.write().map_err(failed)?;
+            drop(held);
+            return self.duplicate(&from.join(FILES), &to.join(FILES), copied);
+        }
+        let export = self.export(&chain, false)?;
+        drop(held);
+        self.duplicate(&from.join(FILES), to, copied)?;
+        copy_file(&export.file, &to.join(DISK), chain.top.size).map_err(failed)?;
+        copied(chain.top.size);
+        Ok(())
+    }
+
+    pub(super) fn view_layers(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
+        let is_written =
+            |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
+        // Each view of a running guest adds a layer. A concurrent merge may fail this look, which is repeated under the lock.
+        if self.chain(&self.volume(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
+            self.merge_layers(id);
+        }
+        let (_held, directory) = (self.chain_locks.lock(id), self.stored(id, point)?.directory);
+        let mut chain = self.chain(&directory)?;
+        // The metadata of an open layer is partly in QEMU's memory. Otherwise nothing is written, as the pool may be full.
+        if is_written(&chain)? {
+            chain = self.freeze(id)?;
+        }
+        let export = self.export(&chain, false)?;
+        let disk = export.path();
+        Ok(TreeView::new(directory.join(FILES), None, Some(Box::new(export))).with_device(disk))
+    }
+
+    /// Grows a disk by a larger top layer, which takes effect atomically.
+    pub(super) fn grow_layers(&self, id: VolumeId, size: u64) -> Result<(), Error> {
+        let (_held, size) = (self.chain_locks.lock(id), disk::rounded(size));
+        let chain = self.chain(&self.volume(id))?;
+        if size <= chain.top.size {
+            return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink(chain.top.size, size)) };
+        }
+        if self.settle(id, &chain)? == Followed::Suspended {
+            return Err(suspended(id));
+        }
+        // A running guest moves its partition table itself.
+        let is_unused = !self.has_writer(&chain, &[chain.top])?;
+        self.settle(id, &self.push(chain, size, is_unused)?).map(drop)
+    }
+
+    /// Bytes that a snapshot adds to the one before it.
+    pub(super) fn snapshot_bytes(&self, directory: &Path) -> Result<u64, Error> {
+        let chain = self.chain(directory)?;
+        let top = std::fs::metadata(chain.path(&chain.top)).map_err(|error| self.failed("measure snapshot", error))?;
+        Ok(top.blocks() * 512 + self.measure(&directory.join(FILES), "snapshot")?)
+    }
+
+    /// Returns frozen layers with the present content of a volume. They exist while the caller holds its lock.
+    fn freeze(&self, id: VolumeId) -> Result<Chain, Error> {
+        let failed = |error| self.failed("freeze layers", error);
+        let mut chain = self.chain(&self.volume(id))?;
+        if self.settle(id, &chain)? == Followed::Suspended {
+            // Unlisted, so the next operation removes this name of the copy.
+            let top = Layer::new(chain.top.format, chain.top.size);
+            let file = File::open(chain.path(&chain.top)).map_err(failed)?;
+            file.metadata().and_then(|found| copy_file(&file, &chain.path(&top), found.len())).map_err(failed)?;
+            return Ok(Chain { top, ..chain });
+        }
+        if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(failed)? {
+            let size = chain.top.size;
+            chain = self.push(chain, size, false)?;
+            if self.settle(id, &chain)? == Followed::Suspended {
+                return Err(suspended(id));
+            }
+        }
+        Chain::of(&chain.directory, &chain.lower).ok_or_else(|| Error::not_found(format!("layers of volume {id}")))
+    }
+
+    /// Adds an empty top layer to the list. If the disk `is_unused` and grows, its partition table is extended first.
+    fn push(&self, chain: Chain, size: u64, is_unused: bool) -> Result<Chain, Error> {
+        let pushed = Chain { lower: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
+        self.create_top(&pushed)?;
+        if is_unused && size > chain.top.size {
+            let export = self.export(&pushed, true)?;
+            let extended =
+                disk::has_grown(&export.file, size).and_then(|()| Handle::current().block_on(export.close()));
+            extended.map_err(|error| self.failed("extend partition table", error))?;
+        }
+        pushed.write().map_err(|error| self.failed("list layers", error))?;
+        Ok(pushed)
+    }
+
+    /// Creates the empty file of a chain's top layer.
+    fn create_top(&self, chain: &Chain) -> Result<(), Error> {
+        let (path, step) = (chain.path(&chain.top), "create layer");
+        // The program keeps the mode of an existing file.
+        let file = create(&path).map_err(|error| self.failed(step, error))?;
+        let command = Invocation::new("qemu-img")
+            .args(["create", "-q", "-f", "qcow2", "-o", OPTIONS])
+            .args([path.to_string_lossy().into_owned(), chain.top.size.to_string()]);
+        Handle::current().block_on(self.runner.run(command)).map_err(|error| Error::exec(self.place(), step, error))?;
+        file.sync_all().map_err(|error| self.failed(step, error))
+    }
+
+    /// Has the guest of a volume use its listed `chain`, checks that it does, and removes unlisted files.
+    fn settle(&self, id: VolumeId, chain: &Chain) -> Result<Followed, Error> {
+        let followed = self.engine.as_ref().map(|engine| Handle::current().block_on(engine.follow(id)));
+        let step = || format!("switch the guest of volume {id} to new layers");
+        let followed =
+            followed.transpose().map_err(|source| Error::Host { place: self.place(), step: step(), source })?;
+        if self.has_writer(chain, &chain.lower)? {
+            return Err(Error::Busy { what: format!("volume {id}"), why: "another program writes to its disk".into() });
+        }
+        chain.remove_unlisted().map_err(|error| self.failed("remove unused layers", error))?;
+        Ok(followed.unwrap_or(Followed::Current))
+    }
+
+    fn has_writer(&self, chain: &Chain, layers: &[Layer]) -> Result<bool, Error> {
+        chain.has_writer(layers).map_err(|error| self.failed("inspect layers", error))
+    }
+
+    /// Opens a chain as a raw file. Its top layer must have no other writer.
+    fn export(&self, chain: &Chain, writable: bool) -> Result<Export, Error> {
+        let mountpoint = self.temp_path();
+        let export = Handle::current().block_on(Export::open(&*self.runner, chain, &mountpoint, writable));
+        self.remove_temp(&mountpoint);
+        export.map_err(|error| self.failed("export layers", error))
+    }
+}
+
+fn suspended(id: VolumeId) -> Error {
+    Error::Busy { what: format!("volume {id}"), why: "the memory of its guest is being saved".into() }
+}
+
+fn make_layout(directory: &Path) -> io::Result<()> {
+    make_directory(directory, 0o700)?;
+    make_directory(&directory.join(LAYERS), 0o700)
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Copies `size` bytes to a new sparse file, and syncs it.
+fn copy_file(from: &File, to: &Path, size: u64) -> io::Result<()> {
+    let to = create(to)?;
+    to.set_len(size)?;
+    disk::copy_data(from, &to, size)?;
+    to.sync_all()
+}

@@ -1,0 +1,109 @@
+//! Merges frozen layers, to free the space of deleted snapshots and to keep chains short.
+//!
+//! A merge writes a new file, which then replaces the old ones in each list. Committing into a lower layer would write less,
+//! but a running QEMU caches the metadata and length of that file, and would read wrong data.
+//!
+//! **Failure.** Old and new lists have the same content, so a crash between two lists costs only space.
+
+use std::path::Path;
+
+use basalt_layers::{Chain, Family, Format, Layer, MOST_LAYERS, stream};
+use basalt_model::VolumeId;
+use basalt_runtime::chain;
+use tokio::runtime::Handle;
+
+use super::copy_file;
+use crate::dir::Inner;
+use crate::image::reserve;
+use crate::{Error, Point};
+
+impl Inner {
+    /// Merges the layers of a volume as far as that is worthwhile. After a failure, the next call tries again.
+    pub(in crate::dir) fn merge_layers(&self, id: VolumeId) {
+        loop {
+            match self.merge_once(id) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => return tracing::warn!(volume = %id, error = chain(&error), "cannot merge disk layers"),
+            }
+        }
+    }
+
+    /// Merges layers only if the volume has too many, as its guest may be paused.
+    pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
+        if self.chain(&self.volume(id))?.layers().len() >= MOST_LAYERS {
+            self.merge_layers(id);
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has merged anything.
+    fn merge_once(&self, id: VolumeId) -> Result<bool, Error> {
+        if !self.stamp(id)?.is_some_and(|stamp| stamp.layered) {
+            return Ok(false);
+        }
+        let failed = |error| self.failed("merge layers", error);
+        let held = self.chain_locks.lock(id);
+        self.settle(id, &self.chain(&self.volume(id))?)?;
+        let chains = self.chains(id)?;
+        let family = Family::measure(&chains).map_err(failed)?;
+        let Some((index, range)) = family.next_merge() else { return Ok(false) };
+        let (directory, layers) = (&chains[index].directory, chains[index].layers());
+        let old = &layers[..range.end];
+        // Filling the pool would pause running guests.
+        if reserve::spare_blocking(&self.base).map_err(failed)? < family.bytes(&old[range.start..]) {
+            return Err(failed(std::io::ErrorKind::StorageFull.into()));
+        }
+        let Some(source) = Chain::of(directory, old) else { return Ok(false) };
+        let temp = self.temp_directory()?;
+        let merged = Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.size);
+        let work = Chain { directory: temp.path.clone(), lower: old.to_vec(), top: merged };
+        if merged.format == Format::Raw {
+            let export = self.export(&source, false)?;
+            drop(held);
+            copy_file(&export.file, &work.path(&merged), merged.size).map_err(failed)?;
+        } else {
+            old.iter()
+                .try_for_each(|layer| std::fs::hard_link(source.path(layer), work.path(layer)))
+                .map_err(failed)?;
+            drop(held);
+            self.create_top(&work)?;
+            Handle::current().block_on(stream(&*self.runner, &work, range.start)).map_err(failed)?;
+            std::fs::File::open(work.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
+        }
+        let replaced = self.replace(id, (old, range.start), (merged, &work.path(&merged)));
+        drop(temp);
+        self.remove_unused();
+        replaced
+    }
+
+    /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any did.
+    fn replace(
+        &self,
+        id: VolumeId,
+        (old, keep): (&[Layer], usize),
+        (new, file): (Layer, &Path),
+    ) -> Result<bool, Error> {
+        let failed = |error| self.failed("merge layers", error);
+        let _held = self.chain_locks.lock(id);
+        let mut any = false;
+        for (index, chain) in self.chains(id)?.into_iter().enumerate() {
+            let layers = chain.layers();
+            let replaced = layers.strip_prefix(old).map(|above| [&old[..keep], &[new], above].concat());
+            let Some(chain) = replaced.and_then(|layers| Chain::of(&chain.directory, &layers)) else { continue };
+            std::fs::hard_link(file, chain.path(&new)).and_then(|()| chain.write()).map_err(failed)?;
+            if index > 0 {
+                chain.remove_unlisted().map_err(failed)?;
+            }
+            any = true;
+        }
+        self.settle(id, &self.chain(&self.volume(id))?).map(|_| any)
+    }
+
+    /// The chain of a volume, followed by those of its snapshots that have one.
+    fn chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
+        let snapshots = self.snapshots_of(id)?.into_iter().filter(|stamp| stamp.layered);
+        let points = [Point::Now].into_iter().chain(snapshots.map(|stamp| Point::Snapshot(stamp.snapshot)));
+        points.map(|point| self.chain(&self.stored(id, point)?.directory)).collect()
+    }
+}
