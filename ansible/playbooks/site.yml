@@ -17,6 +17,11 @@
         name: basalt.cluster.ovn
       when: groups.basalt_ovn_central | default([]) | length > 0
 
+    # A joining member opens all pools.
+    - name: Set up the clients of shared storage
+      ansible.builtin.import_role:
+        name: basalt.cluster.storage_client
+
     - name: Make it a member
       ansible.builtin.import_role:
         name: basalt.cluster.member

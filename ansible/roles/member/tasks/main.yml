@@ -34,9 +34,9 @@
 - name: Run the agent
   basalt.cluster.service:
     name: basaltd
-    # It looks for QEMU and the tools of Btrfs when it starts.
-    files: [/etc/basalt/basaltd.toml, /bin/btrfs, /usr/bin/qemu-img]
-    pending: "{{ member_configured is changed or packages_installed is changed }}"
+    # It looks for QEMU and the tools of Btrfs and Ceph when it starts.
+    files: "{{ ['/etc/basalt/basaltd.toml', '/bin/btrfs', '/usr/bin/qemu-img'] + (['/usr/bin/rbd'] if storage_client_rbd is defined else []) }}"
+    pending: "{{ member_configured is changed or packages_installed is changed or not storage_client_rbd.stat.exists | default(true) }}"
   throttle: 1
 
 - name: Create or join the cluster
