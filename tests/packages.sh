@@ -20,15 +20,17 @@ qemu=qemu-system-x86
 release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
 spice=qemu-system-modules-spice
 case $release,$qemu in bookworm,*/backports) spice=$spice/backports ;; bookworm,*) spice= ;; esac
+# Its client for Ceph.
+rbd=${qemu/system-x86/block-extra}
 # Debian 13 and later have a package for what serves folders to them.
 folders=$([ "$release" = bookworm ] || echo virtiofsd)
 # For virtual machines, and for building their small image. Not in `run` either.
 vm="$qemu $spice $folders qemu-utils ovmf genisoimage swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools syslinux syslinux-common xz-utils zstd"
-test="$deb $ovn $web apparmor chromium fonts-dejavu-core mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck radosgw ceph-mon ceph-osd"
+test="$deb $ovn $web apparmor chromium fonts-dejavu-core mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck radosgw ceph-mon ceph-osd $rbd"
 bench="mmdebstrap debian-archive-keyring chromium restic etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
-# For machines with another kernel, and an ACME authority.
-deep="$qemu systemd pebble lintian mmdebstrap debian-archive-keyring e2fsprogs busybox-static cpio xz-utils"
+# For machines with another kernel, an ACME authority, and the usage figures of Ceph.
+deep="$qemu systemd pebble ceph-mgr lintian mmdebstrap debian-archive-keyring e2fsprogs busybox-static cpio xz-utils"
 
 # Only tests use zfs-fuse, as nobody maintains it: pools that are on it have to keep working.
 [ -e /dev/zfs ] || test="$test zfs-fuse"

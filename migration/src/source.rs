@@ -60,8 +60,10 @@ async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result
     let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };
     match driver.stop(instance.id, asked).await {
         Err(basalt_driver::Error::Timeout { .. }) => {
-            Ok(driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await?)
+            driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await?;
         }
-        stopped => Ok(stopped?),
+        stopped => stopped?,
     }
+    // The target does not wait for a source that is lost after this.
+    Ok(ctx.pools.flush(view, instance).await?)
 }

@@ -2,6 +2,8 @@
 //! running guest is copied repeatedly, until the remainder is small enough to stop or pause the guest for it: see
 //! `vm`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
+//! Volumes that stay in a shared pool are not fetched. Their driver claims them after the commit.
+//!
 //! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
 //! epoch is the requested one, and receives anything that is missing; any other is recreated. If the volume cannot be
 //! fetched, the move is aborted, and the source remains the owner.
@@ -111,7 +113,12 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         // What follows would remove it as a leftover.
         return Err("its root volume is already in this storage pool".into());
     }
-    let has = has_root(ctx, view, (instance, moving), &store).await?;
+    let is_shared = view.shares_root(instance, moving);
+    if is_shared {
+        // A member that cannot reach the pool must not become the owner.
+        store.volumes.space().await?;
+    }
+    let has = is_shared || has_root(ctx, view, (instance, moving), &store).await?;
     let mut carried = MovingVolumes::find(&**agent, view, (instance, moving)).await?;
     if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
         // The guest would be down for all that time.
@@ -141,7 +148,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
             Err("its standby copy on this member is incomplete".into())
         };
     }
-    let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to };
+    let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to, is_shared };
     let has = match moving.live {
         Some(live) if live.stage == LiveStage::Copying => {
             // Before anything is copied, in vain.
@@ -224,6 +231,7 @@ struct IncomingVolume<'a> {
     store: &'a Store,
     pool: &'a PoolName,
     to: &'a NewVolume,
+    is_shared: bool,
 }
 
 impl IncomingVolume<'_> {
@@ -235,7 +243,9 @@ impl IncomingVolume<'_> {
     async fn fetch(&self, source: &Source, (has, carried): (bool, &mut MovingVolumes<'_>)) -> Result<(), StepError> {
         let (ctx, progress) = (self.ctx, Progress::new());
         let all = async {
-            volume::bring(&ctx.transfers, source, (self.store, self.pool), self.to, has, &progress).await?;
+            if !self.is_shared {
+                volume::bring(&ctx.transfers, source, (self.store, self.pool), self.to, has, &progress).await?;
+            }
             carried.fetch(source.runs).await
         };
         tokio::select! {

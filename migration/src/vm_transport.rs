@@ -31,7 +31,7 @@ pub struct OutgoingId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
     Memory,
-    /// The root disk.
+    /// The root disk, unless that is shared.
     Disk,
     /// Level 9: one of the storage volumes that the VM writes to, counted in the order of their devices.
     Volume(usize),
@@ -58,7 +58,8 @@ impl Line {
 pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
     let all = layout::attached_volumes(view, moving.from, instance).into_iter();
     let written = all.filter(|(_, disk, volume)| {
-        volume.content == Content::Block && !disk.readonly && view.moving_with(volume.id).is_some()
+        let is_copied = view.moving_with(volume.id).is_some() && !view.is_shared_pool(&volume.pool);
+        volume.content == Content::Block && !disk.readonly && is_copied
     });
     written.map(|(device, ..)| device).collect()
 }

@@ -227,6 +227,10 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> R
         }
         None => return Err(Reason::PoolPending(name.clone())),
     };
+    if pool.kind.is_shared() {
+        // The space is the same from every member, and a move needs none. The pool refuses new volumes when it is full.
+        return Ok(());
+    }
     let promised = total.saturating_sub(seat.disk.get(name).copied().unwrap_or(0));
     let live = seat.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
     let live = live.map(|free| free.saturating_sub(seat.fresh_disk.get(name).copied().unwrap_or(0)));
@@ -244,6 +248,11 @@ fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<()
     for (pool, name) in &request.volumes {
         let mut named = view.volumes_named(pool, &request.project, name);
         if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.owner != member.id) {
+            takes(view, seat, volume)?;
+            continue;
+        }
+        let follows = |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_on_holder(volume).is_none();
+        if let Some(volume) = view.volumes_named(pool, &request.project, name).find(follows) {
             takes(view, seat, volume)?;
             continue;
         }

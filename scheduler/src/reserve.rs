@@ -54,7 +54,8 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
 
 /// Has a member take over, and returns whether none has the memory.
 fn stays_down(board: &mut Board<'_>, id: InstanceId, request: &Request) -> bool {
-    let kept: Vec<(NodeId, u64)> = board.view.standbys_of(id).map(|keeper| (keeper, 0)).collect();
+    let successors = board.view.instances.get(&id).map(|instance| board.view.successors_of(instance));
+    let kept: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|keeper| (keeper, 0)).collect();
     if successor(board, request, &kept).is_ok() {
         return false;
     }

@@ -43,6 +43,8 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
             return None;
         }
         let targets = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
+        // A copy would be in the same storage as the original.
+        let targets = if targets > 0 && view.is_shared_volume(instance.id) { 0 } else { targets };
         let concerns = targets > 0 || view.standbys.contains_key(&instance.id);
         (concerns && instance.made() && instance.run.intent != Intent::Deleted).then_some((node, targets))
     };

@@ -52,7 +52,7 @@ use crate::memory::Memory;
 use crate::{Error, StorageHost};
 pub(crate) use limits::Limits;
 use stamp::PoolStamp;
-pub(crate) use store::make_empty;
+pub use store::make_empty;
 use trees::PlainDirectories;
 pub(crate) use trees::{Abilities, Trees};
 
@@ -265,7 +265,7 @@ fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result
 }
 
 /// Creates a directory with its parents; an existing one keeps its owner and gets the mode.
-pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))

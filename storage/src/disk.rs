@@ -31,7 +31,7 @@ pub const STATE: &str = "state";
 /// Entries of a volume that the host opens by their paths, and whether they are directories.
 const OPENED: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
 /// Size of a disk if none is requested.
-pub(crate) const DEFAULT_SIZE: u64 = 10 << 30;
+pub const DEFAULT_SIZE: u64 = 10 << 30;
 /// Sizes are rounded up to a multiple of this, which every size of sectors and of a device's blocks divides. All pools do
 /// it alike: a disk that moves to another one must not be too large for its size there.
 pub(crate) const BLOCK: u64 = 128 << 10;
@@ -39,7 +39,7 @@ pub(crate) const BLOCK: u64 = 128 << 10;
 const PIECE: usize = 128 << 10;
 
 /// Describes a mounted volume: a directory or a disk.
-pub(crate) fn attach(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
+pub fn attach(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
     let (content, size) = find(directory)?;
     let Some(name) = file_of(content) else {
         return Ok(Attached::Directory(Root { path: directory.join(ROOTFS), idmap_mounts }));
@@ -54,7 +54,7 @@ pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Att
 }
 
 /// The directory for the engine's small files.
-pub(crate) fn state(directory: &Path) -> io::Result<PathBuf> {
+pub fn state(directory: &Path) -> io::Result<PathBuf> {
     let state = directory.join(STATE);
     match std::fs::DirBuilder::new().mode(0o700).create(&state) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
@@ -63,7 +63,7 @@ pub(crate) fn state(directory: &Path) -> io::Result<PathBuf> {
 }
 
 /// Whether the volume has its disk elsewhere: its directory holds neither a disk nor a tree.
-pub(crate) fn is_elsewhere(directory: &Path) -> io::Result<bool> {
+pub fn is_elsewhere(directory: &Path) -> io::Result<bool> {
     Ok(find(directory)?.0 == Content::Files && !directory.join(ROOTFS).try_exists()?)
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn length(disk: &Path) -> io::Result<u64> {
 }
 
 /// Copies what is not zero from a disk to an empty one of at least this size.
-pub(crate) fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
+pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
     let (mut piece, mut at) = (vec![0; PIECE], 0);
     while let Some((start, end)) = next_data(from, at, size)? {
         at = start;
@@ -133,14 +133,14 @@ pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
 }
 
 /// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in errors.
-pub(crate) fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
+pub fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
     let (found, size) = find(directory).map_err(|error| failed(directory, error))?;
     same(found, content, origin).map(|()| size)
 }
 
 /// Refuses a directory in which the host would follow a link. `origin` is named in errors.
-pub(crate) fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
+pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     for (name, is_directory) in OPENED {
         match std::fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -154,7 +154,7 @@ pub(crate) fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> 
 }
 
 /// Refuses content of another kind than the wanted one. `origin` is named in errors.
-pub(crate) fn same(found: Content, wanted: Content, origin: &str) -> Result<(), Error> {
+pub fn same(found: Content, wanted: Content, origin: &str) -> Result<(), Error> {
     let name = |content| match content {
         Content::Files => "a file system",
         Content::Block => "the disk of a virtual machine",
@@ -169,13 +169,7 @@ pub(crate) fn same(found: Content, wanted: Content, origin: &str) -> Result<(), 
 
 /// Refuses a new volume whose origin is of another kind, and sets the size of a disk: the requested one, or else at
 /// least `least`. `origin` is named in errors.
-pub(crate) fn fit(
-    directory: &Path,
-    content: Content,
-    size: Option<u64>,
-    least: u64,
-    origin: &str,
-) -> Result<(), Error> {
+pub fn fit(directory: &Path, content: Content, size: Option<u64>, least: u64, origin: &str) -> Result<(), Error> {
     let found = check(directory, content, origin)?;
     match (content, size) {
         (Content::Files, _) | (Content::Iso, None) => Ok(()),
@@ -190,7 +184,7 @@ pub(crate) fn fit(
 }
 
 /// Size of a new disk whose origin has `found` bytes: the requested one, or else at least `least`.
-pub(crate) fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) -> Result<u64, Error> {
+pub fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) -> Result<u64, Error> {
     match size {
         Some(size) if rounded(size) < found => {
             let why = format!("its disk of {found} bytes is larger than the requested size of {size} bytes");
@@ -202,7 +196,7 @@ pub(crate) fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) 
 }
 
 /// Gives a disk or ISO image under construction this size, which may be smaller. Its content is not adapted.
-pub(crate) fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
+pub fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
     let work = || -> io::Result<()> {
         let (content, _) = find(directory)?;
         let (Some(name), Some(size)) = (file_of(content), size) else { return Ok(()) };
@@ -213,7 +207,7 @@ pub(crate) fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error>
 }
 
 /// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
-pub(crate) fn grow(directory: &Path, size: u64) -> Result<(), Error> {
+pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
     if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
         let why = format!("an ISO image has a fixed size of {found} bytes");
         return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
@@ -236,7 +230,7 @@ pub(crate) fn grow(directory: &Path, size: u64) -> Result<(), Error> {
 }
 
 /// Moves what belongs to the end of a disk that has grown to this size.
-pub(crate) fn has_grown(disk: &File, size: u64) -> io::Result<()> {
+pub fn has_grown(disk: &File, size: u64) -> io::Result<()> {
     // An engine that uses the disk holds locks on it. Its guest sees the new size and moves its tables itself.
     match rustix::fs::fcntl_lock(disk, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => gpt::extend(disk, size)?,
@@ -246,13 +240,13 @@ pub(crate) fn has_grown(disk: &File, size: u64) -> io::Result<()> {
     disk.sync_all()
 }
 
-pub(crate) fn cannot_shrink(found: u64, size: u64) -> Error {
+pub fn cannot_shrink(found: u64, size: u64) -> Error {
     let [found, size] = [found, size].map(|bytes| bytes >> 20);
     Error::invalid("size", format!("a disk cannot shrink: it is {found} MiB, and {size} MiB were requested"))
 }
 
 /// The size that a disk gets if this one is requested.
-pub(crate) fn rounded(size: u64) -> u64 {
+pub fn rounded(size: u64) -> u64 {
     size.max(1).checked_next_multiple_of(BLOCK).unwrap_or(u64::MAX - u64::MAX % BLOCK)
 }
 

@@ -133,7 +133,7 @@ impl Error {
     }
 
     /// Classifies the failure of a host command by its output.
-    pub(crate) fn exec(place: impl Into<String>, step: impl Into<String>, source: ExecError) -> Self {
+    pub fn exec(place: impl Into<String>, step: impl Into<String>, source: ExecError) -> Self {
         let (place, step) = (place.into(), step.into());
         let stderr = source.stderr().to_ascii_lowercase();
         let contains = |words: &[&str]| words.iter().any(|word| stderr.contains(word));

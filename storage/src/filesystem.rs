@@ -66,7 +66,7 @@ pub(crate) fn leading_version(text: &str) -> Option<(u32, u32)> {
 }
 
 /// Size and use of the file system that holds `path`, counted as an ordinary user sees it.
-pub(crate) fn space(path: &Path) -> io::Result<Space> {
+pub fn space(path: &Path) -> io::Result<Space> {
     let found = fs::statvfs(path)?;
     let used = found.f_blocks.saturating_sub(found.f_bfree);
     Ok(Space {
@@ -87,12 +87,12 @@ pub(crate) fn is_readonly(path: &Path) -> io::Result<bool> {
 }
 
 /// Syncs the file system that holds `path`.
-pub(crate) fn sync(path: &Path) -> io::Result<()> {
+pub fn sync(path: &Path) -> io::Result<()> {
     Ok(fs::syncfs(std::fs::File::open(path)?)?)
 }
 
 /// The present second since 1970: files that are changed from now on get it, or a later one.
-pub(crate) fn now() -> i64 {
+pub fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.ok().and_then(|since| i64::try_from(since.as_secs()).ok()).unwrap_or(0)
 }

@@ -56,12 +56,12 @@ pub struct ImageFiles {
 
 /// An image to unpack, and its target.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Job<'a> {
+pub struct Job<'a> {
     /// The pool, for errors.
-    pub(crate) place: &'a str,
-    pub(crate) files: &'a ImageFiles,
+    pub place: &'a str,
+    pub files: &'a ImageFiles,
     /// An empty directory that nobody else knows.
-    pub(crate) into: &'a Path,
-    pub(crate) limits: Limits,
-    pub(crate) progress: &'a Progress,
+    pub into: &'a Path,
+    pub limits: Limits,
+    pub progress: &'a Progress,
 }

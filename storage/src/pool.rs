@@ -1,4 +1,4 @@
-//! Opening, removing and probing pools: the only module that knows every driver.
+//! Opening, removing and probing pools: the only module that knows every local driver.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,6 +50,7 @@ pub async fn open_pool(
         PoolKind::Dir => Ok(Store::new(Arc::new(dir::open(host, name, config).await?))),
         PoolKind::Zfs => zfs::open(host, name, config).await,
         PoolKind::Btrfs => btrfs::open(host, name, config).await,
+        PoolKind::Ceph => Err(not_local(kind)),
     }
 }
 
@@ -61,7 +62,7 @@ pub async fn update_pool(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir | PoolKind::Zfs => Ok(()),
+        PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph => Ok(()),
         PoolKind::Btrfs => btrfs::update(host, name, config).await,
     }
 }
@@ -75,7 +76,7 @@ pub async fn grow_pool(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir => Err(loop_file::fixed(&format!("pool {name}"))),
+        PoolKind::Dir | PoolKind::Ceph => Err(loop_file::fixed(&format!("pool {name}"))),
         PoolKind::Zfs => zfs::grow(host, name, config).await,
         PoolKind::Btrfs => btrfs::grow(host, name, config).await,
     }
@@ -92,6 +93,7 @@ pub async fn remove_pool(
         PoolKind::Dir => dir::remove(host, name, config).await,
         PoolKind::Zfs => zfs::remove(host, name, config).await,
         PoolKind::Btrfs => btrfs::remove(host, name, config).await,
+        PoolKind::Ceph => Err(not_local(kind)),
     }
 }
 
@@ -107,7 +109,12 @@ pub async fn take_pool(
         PoolKind::Dir => dir::take(host, name, config).await,
         PoolKind::Zfs => zfs::take(host, name, config).await,
         PoolKind::Btrfs => btrfs::take(host, name, config).await,
+        PoolKind::Ceph => Err(not_local(kind)),
     }
+}
+
+fn not_local(kind: PoolKind) -> Error {
+    Error::unsupported(format!("driver {}", kind.as_str()), "this is only possible for local pools")
 }
 
 /// The pools in a state directory, whether the cluster knows them or not. Blocks.

@@ -89,6 +89,11 @@ pub trait Volumes: Send + Sync + Debug {
     /// must be notified.
     fn limits_files(&self) -> bool;
 
+    /// Whether the files of a volume are in a file system of its size, which is expensive to change.
+    fn formats_files(&self) -> bool {
+        false
+    }
+
     /// Files: sets or removes the limit for the volume's content, including the part from its image;
     /// [`Error::Unsupported`] if the pool does not [limit files](Self::limits_files), [`Error::Invalid`] if the volume
     /// already holds more. Block: grows the disk, even under a running guest; a smaller size is [`Error::Invalid`], and

@@ -121,7 +121,7 @@ pub async fn current(root: &Path) -> Result<Option<IdMap>, Error> {
 }
 
 /// Finishes a move that a crash has interrupted; returns the id map of the tree, or `None` for guest ids. Blocks.
-pub(crate) fn recover(root: &Path) -> Result<Option<IdMap>, Error> {
+pub fn recover(root: &Path) -> Result<Option<IdMap>, Error> {
     let read = || read_state(&volume(root)?).map_err(|error| failed(root, "read id map", error));
     if let Some(State::Moving { to, .. }) = read()? {
         run(root, to, &mut || Ok(()))?;

@@ -257,8 +257,10 @@ async fn sizes(subject: &Subject) {
         // Without space for what it starts with, a volume is not made, and the error names the size.
         let (fp, files) = &subject.image;
         ok(store.images.ensure(fp, files, &Progress::new()).await);
-        let small = make_files(store, self::id(), Epoch(1), Origin::Image(fp), Some(4 << 10)).await;
+        let refused = self::id();
+        let small = make_files(store, refused, Epoch(1), Origin::Image(fp), Some(4 << 10)).await;
         assert!(matches!(&small, Err(Error::Invalid { what, .. }) if what == "size"), "{small:?}");
+        ok(store.volumes.destroy(refused).await);
         ok(store.images.destroy(fp).await);
     }
     ok(store.volumes.destroy(id).await);

@@ -28,11 +28,11 @@ mod unpack;
 
 use std::io;
 
-use basalt_model::SnapshotId;
+use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{Attached, Build, Built, Error, Progress, TreeView};
+use crate::{Attached, Build, Built, Error, Point, Progress, Selection, Snapshots, TreeView};
 
 /// Files next to the root that identify a volume and describe its files: they belong to one place and are never sent.
 pub(crate) const STAMPS: [&str; 6] =
@@ -58,6 +58,24 @@ pub(crate) struct Source {
     pub(crate) live: bool,
 }
 
+/// Writes a selection as one stream, from the views of its states.
+pub async fn send_views(
+    place: &str,
+    snapshots: &dyn Snapshots,
+    (from, selection): (VolumeId, &Selection),
+    out: &mut (dyn AsyncWrite + Send + Unpin),
+    progress: &Progress,
+) -> Result<(), Error> {
+    let mut sources = Vec::new();
+    for (old, new) in &selection.snapshots {
+        let view = snapshots.view(from, Point::Snapshot(*old)).await?;
+        sources.push(Source { label: Label::Snapshot(*new), view, live: false });
+    }
+    let view = snapshots.view(from, selection.point).await?;
+    sources.push(Source { label: Label::Point, view, live: selection.point == Point::Now });
+    send(place, sources, out, progress).await
+}
+
 /// Writes the sources, the point last, as one stream.
 pub(crate) async fn send(
     place: &str,
@@ -75,7 +93,7 @@ pub(crate) async fn send(
 }
 
 /// Builds a volume from one stream, which it reads to its end. Nothing is read if there is nothing to build.
-pub(crate) async fn receive(
+pub async fn receive(
     place: &str,
     built: Built,
     input: &mut (dyn AsyncRead + Send + Unpin),

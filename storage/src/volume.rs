@@ -113,8 +113,8 @@ pub struct NewVolume {
     /// Whether the volume is never used itself, and only takes on the later states of another one. Where each refresh would
     /// leave something behind, that is done in place: then only its last snapshot is certainly complete.
     pub follows: bool,
-    /// Whether its disk consists of [qcow2 layers](basalt_layers). Only for a disk in a `dir` pool that QEMU alone uses.
-    /// A volume keeps its format when it is refreshed or restored.
+    /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool, or
+    /// the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
     pub layered: bool,
 }
 
@@ -164,8 +164,8 @@ pub enum Attached {
     Directory(Root),
     /// A disk, or an ISO image.
     Device {
-        /// A raw image, a block device, or the directory of its [layers](basalt_layers). The states of a
-        /// [`Build`](crate::Build) have no layers.
+        /// A raw image or a block device, unless the volume is [layered](NewVolume::layered). The states of a
+        /// [`Build`](crate::Build) never are.
         disk: PathBuf,
         /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams include it with the
         /// disk.
@@ -239,13 +239,13 @@ impl TreeView {
 
     /// For drivers whose snapshots share their files with the volume: a view of a snapshot that was begun in this second.
     #[must_use]
-    pub(crate) fn begun_at(self, second: Option<i64>) -> Self {
+    pub fn begun_at(self, second: Option<i64>) -> Self {
         TreeView { begun: second, ..self }
     }
 
     /// For drivers: a view of a volume whose disk is this block device, or an export of its layers.
     #[must_use]
-    pub(crate) fn with_device(self, device: PathBuf) -> Self {
+    pub fn with_device(self, device: PathBuf) -> Self {
         TreeView { device: Some(device), ..self }
     }
 

@@ -127,20 +127,21 @@ fn checked(call: &Call, config: basalt_types::Map, present: &basalt_types::Map) 
 /// Returns a warning for each key that pools of this kind do not use. Earlier releases accept them.
 fn ignored(kind: PoolKind, config: &basalt_types::Map) -> Vec<String> {
     let keys = [
-        (pool::SIZE.name(), kind != PoolKind::Dir),
+        (pool::SIZE.name(), matches!(kind, PoolKind::Zfs | PoolKind::Btrfs)),
         (pool::VOLUME_BLOCK_TYPE.name(), kind == PoolKind::Dir),
         (pool::ZFS_POOL_NAME.name(), kind == PoolKind::Zfs),
         (pool::BTRFS_MOUNT_OPTIONS.name(), kind == PoolKind::Btrfs),
     ];
-    let ignored = keys.into_iter().filter(|(key, applies)| !applies && config.contains_key(*key));
+    let keys = keys.into_iter().chain(pool::CEPH.map(|key| (key, kind == PoolKind::Ceph)));
+    let ignored = keys.filter(|(key, applies)| !applies && config.contains_key(*key));
     ignored.map(|(key, _)| format!("{key} has no effect on a {} pool", kind.as_str())).collect()
 }
 
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let name = PoolName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let kind = PoolKind::named(&body.driver).ok_or_else(|| match body.driver.as_str() {
-        "" => Error::invalid("driver", "is missing: btrfs, dir or zfs"),
-        other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, dir or zfs")),
+        "" => Error::invalid("driver", "is missing: btrfs, ceph, dir or zfs"),
+        other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir or zfs")),
     })?;
     let config = checked(&call, body.config, &basalt_types::Map::new())?;
     let warnings = ignored(kind, &config);
@@ -166,6 +167,8 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
         waiting.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
+    let (config, member_config) =
+        if kind.is_shared() { (for_all(config, member_config)?, BTreeMap::new()) } else { (config, member_config) };
     let pool = Pool {
         name: name.clone(),
         kind,
@@ -180,6 +183,19 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let late = call.complete(Some(object), async move { of.pool_created(name).await }).await?;
     call.happened("storage-pool-created", location.clone(), None);
     outcome::warned(late.notify(outcome::created(&location)), warnings.into_iter().chain(outdated))
+}
+
+/// Makes the keys that were given for single members those of a shared pool, which is the same on all.
+fn for_all(
+    mut config: basalt_types::Map,
+    of_members: BTreeMap<NodeId, basalt_types::Map>,
+) -> Result<basalt_types::Map, Error> {
+    for (key, value) in of_members.into_values().flatten() {
+        if *config.entry(key.clone()).or_insert_with(|| value.clone()) != value {
+            return Err(Error::invalid(format!("config.{key}"), "must be the same on all members of a shared pool"));
+        }
+    }
+    Ok(config)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {

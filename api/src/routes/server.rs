@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::extract::Request;
-use basalt_model::pool::ZFS_FUSE;
+use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_port::HostFacts;
 use basalt_service::cluster::member;
 use basalt_service::identity::{Identity, Protocol};
@@ -159,7 +159,7 @@ fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
     let driver = |(name, version): (&String, &String)| StorageDriver {
         name: name.clone(),
         version: version.clone(),
-        remote: false,
+        remote: PoolKind::named(name).is_some_and(PoolKind::is_shared),
     };
     host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(driver).collect()
 }

@@ -173,7 +173,7 @@ async fn pools() {
     assert_eq!(client.get("/1.0/storage-pools/fast?target=node1").await.ok()["config"]["size"], "5GiB");
     assert_eq!(client.get("/1.0/storage-pools/fast?target=node2").await.ok()["config"], json!({}));
     assert!(
-        client.post("/1.0/storage-pools", json!({"name": "x", "driver": "ceph"})).await.error(400).contains("driver")
+        client.post("/1.0/storage-pools", json!({"name": "x", "driver": "lvm"})).await.error(400).contains("driver")
     );
     let options = |options: &str| json!({"btrfs.mount_options": options});
     let quick = json!({"name": "quick", "driver": "btrfs", "config": options("compress=zstd")});

@@ -47,8 +47,8 @@ impl Guarded {
 fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
     let is_deleted = instance.run.intent == Intent::Deleted;
     // This comes first because it is asked of all instances, and takes far less time than a look at their configuration.
-    let has_copies = view.standbys.contains_key(&instance.id);
-    has_copies && !is_deleted && view.wants_failover(instance) && view.stays_with_member(instance).is_none()
+    let has_data = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
+    has_data && !is_deleted && view.wants_failover(instance) && view.stays_with_member(instance).is_none()
 }
 
 /// Whether the guest may only run under a lease. On a member that was said to be off, that holds for all.

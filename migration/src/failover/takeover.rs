@@ -1,4 +1,4 @@
-//! Instances that this member takes over from a lost one: their volumes are made of its standby copies.
+//! Instances that this member takes over from a lost one: their local volumes are made of its standby copies.
 
 use basalt_model::ClusterState;
 use basalt_model::command::FailoverCommand;
@@ -15,7 +15,7 @@ pub(crate) async fn complete(
     moving: &Move,
 ) -> Result<FailoverCommand, StepError> {
     let (group, mut snapshots) = (view.moving_group(instance), Vec::new());
-    for id in group.ids().collect::<Vec<_>>() {
+    for id in group.ids().filter(|id| !view.is_shared_volume(*id)).collect::<Vec<_>>() {
         let pool = view.pool_of(id).ok_or("the instance has no root disk")?;
         snapshots.extend(ctx.pools.get(&pool)?.snapshots.list(id).await?);
     }

@@ -42,10 +42,11 @@ const BREAK: Duration = Duration::from_millis(200);
 const ATTEMPTS: usize = 5;
 
 /// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
-fn lines(mut connected: Connected, volumes: Vec<String>) -> Option<Lines> {
-    let (memory, disk) = (connected.remove(&Line::Memory)?, connected.remove(&Line::Disk)?);
+fn lines(mut connected: Connected, copies_root: bool, volumes: Vec<String>) -> Option<Lines> {
+    let (memory, disk) = (connected.remove(&Line::Memory)?, connected.remove(&Line::Disk));
     let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
-    Some(Lines { memory, disk, volumes: volumes.into_iter().enumerate().map(line).collect::<Option<_>>()? })
+    let volumes = volumes.into_iter().enumerate().map(line).collect::<Option<_>>()?;
+    (disk.is_some() == copies_root).then_some(Lines { memory, disk, volumes })
 }
 
 /// Finds a VM of this member that is being moved while it runs.
@@ -72,6 +73,8 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
     // This replica may not show the move yet.
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = leaving(&view, ctx, migration_id)?;
+    // The target is about to read the engine's files from the pool.
+    ctx.pools.flush(&view, &instance).await?;
     let engine = driver(ctx, &instance)?.migratable();
     Ok(engine.ok_or("its engine does not support live migration")?.describe(instance.id).await?)
 }
@@ -96,13 +99,14 @@ pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, strea
         let view = ctx.cluster.view();
         waiting.retain(|held, _| *held == migration_id || leaving(&view, ctx, *held).is_ok());
         let found = leaving(&view, ctx, migration_id);
+        let copies_root = !found.as_ref().is_ok_and(|(instance, moving)| view.shares_root(instance, moving));
         let volumes = found.map(|(instance, moving)| written_volumes(&view, &instance, &moving)).unwrap_or_default();
         let connected = waiting.entry(migration_id).or_default();
         connected.insert(line, stream);
-        if connected.len() < 2 + volumes.len() {
+        if connected.len() < 1 + usize::from(copies_root) + volumes.len() {
             return;
         }
-        waiting.remove(&migration_id).and_then(|connected| lines(connected, volumes))
+        waiting.remove(&migration_id).and_then(|connected| lines(connected, copies_root, volumes))
     };
     let Some(lines) = lines else { return };
     ctx.supervisor.spawn("send VM", OnExit::Log, run(Arc::clone(&agent), migration_id, lines));

@@ -101,7 +101,8 @@ pub(super) async fn take_over(
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
-    let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
+    let memory = open(Line::Memory).await.map_err(gone)?;
+    let disk = if view.shares_root(instance, moving) { None } else { Some(open(Line::Disk).await.map_err(gone)?) };
     let mut lines = Lines { memory, disk, volumes: Vec::new() };
     for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
         lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));

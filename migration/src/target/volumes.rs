@@ -46,6 +46,10 @@ impl<'a> MovingVolumes<'a> {
             if let Some(pool) = view.pools.get(&record.pool) {
                 agent.wait_for_pool(pool).await;
             }
+            if view.is_shared_pool(&record.pool) {
+                ctx.pools.get(&record.pool)?.volumes.space().await?;
+                continue;
+            }
             let found = Receiving::find(ctx, view, record, moving).await;
             volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
         }

@@ -44,7 +44,9 @@ impl Member {
         };
         let store = match kind {
             PoolKind::Dir => open_pool(&host, &PoolName::new("plain").unwrap(), kind, &BTreeMap::new()).await.unwrap(),
-            PoolKind::Zfs | PoolKind::Btrfs => Store::new(Arc::new(FakeStore::new(kind, dir.path().join("fake")))),
+            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => {
+                Store::new(Arc::new(FakeStore::new(kind, dir.path().join("fake"))))
+            }
         };
         Member { store, scratch: Scratch::new(dir.path().join("scratch")), dir }
     }

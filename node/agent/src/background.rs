@@ -151,7 +151,7 @@ impl Agent {
             let (done, ended) = oneshot::channel();
             self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
                 let ctx = &agent.ctx;
-                ctx.pools.look(&*ctx.cluster, ctx.me, &view, &name).await;
+                ctx.pools.look(&ctx.cluster, ctx.me, &view, &name).await;
                 drop(try_lock_pool);
                 agent.background.looked.send_replace(());
                 if done.send(()).is_err() {

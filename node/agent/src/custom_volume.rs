@@ -131,6 +131,9 @@ impl Agent {
             |id: &&VolumeId| before.volume_concerns(self.ctx.me, **id) && !now.volume_concerns(self.ctx.me, **id);
         // A member that returns after a failover may never see the move.
         let moved = before.volume_moves.keys().chain(now.abandoned_volumes.keys());
+        // Shared volumes also change their holder without a move.
+        let may_be_handed = now.has_shared_pools() && before.volumes != now.volumes;
+        let moved = moved.chain(may_be_handed.then(|| before.volumes.keys()).into_iter().flatten());
         for volume in moved.filter(has_left).filter_map(|id| before.volumes.get(id)) {
             self.volumes.leftovers().insert(volume.id, volume.pool.clone());
             self.wake_volume(volume.id);

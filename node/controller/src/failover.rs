@@ -97,7 +97,7 @@ impl Controller for Failover {
 /// Whether the leader moves the instance away from a lost owner.
 fn is_concerned(view: &StateView, instance: &Instance) -> bool {
     let Placement::On { node, .. } = instance.placement else { return false };
-    let is_fenced = view.is_fenced(node) && view.standbys_of(instance.id).next().is_some();
+    let is_fenced = view.is_fenced(node) && !view.successors_of(instance).is_empty();
     (instance.is_to_run() && instance.is_guarded() || is_fenced)
         && instance.made()
         && instance.run.intent != Intent::Deleted
@@ -152,7 +152,7 @@ impl Failover {
         if self.attempts.rest(&ids, Instant::now()) {
             return self.allow(lost, Version::default());
         }
-        let mut copies = if instances.is_empty() { BTreeMap::new() } else { self.standbys.copies().await };
+        let mut copies = self.copies(view, &instances).await;
         self.attempts.prefer_others(&mut copies, Instant::now());
         let (decisions, others) = self.decide(view, &instances, &copies);
         stranded.extend(others);
@@ -186,6 +186,16 @@ impl Failover {
             self.allow(lost, version);
         }
         self.warn(view, stranded).await;
+    }
+
+    /// Returns the members that have the data of the `lost` instances and their groups, with its age in seconds.
+    async fn copies(&self, view: &StateView, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+        let (shared, local): (Vec<&Instance>, Vec<&Instance>) = lost.iter().partition(|lost| view.needs_no_copy(lost));
+        let mut copies = if local.is_empty() { BTreeMap::new() } else { self.standbys.copies().await };
+        for instance in shared.into_iter().flat_map(|lost| view.group_of(lost).instances) {
+            copies.insert(instance.id, view.successors_of(instance).into_iter().map(|node| (node, 0)).collect());
+        }
+        copies
     }
 
     /// The members may have leases again. What was decided about their instances is part of `version`.

@@ -23,6 +23,7 @@ pub mod moves;
 pub mod network;
 pub mod placement;
 mod schedule_warnings;
+pub mod shared_volumes;
 pub mod snapshot_expiry;
 pub mod snapshot_schedule;
 pub mod standby;

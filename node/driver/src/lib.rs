@@ -25,6 +25,7 @@ pub mod fake;
 pub mod guest;
 pub mod host;
 pub mod migrate;
+mod remote_disk;
 pub mod stateful;
 pub mod terminal;
 pub mod testing;
@@ -41,6 +42,7 @@ pub use guest::{
     State, SwitchPort, Syscalls, Traffic, Usage, Vm,
 };
 pub use migrate::{Lines, Migratable, Sending};
+pub use remote_disk::{DiskClients, RemoteDisk};
 pub use stateful::Stateful;
 
 use std::path::Path;

@@ -31,8 +31,8 @@ use crate::{ByteStream, Disk, Error, GuestSpec};
 pub struct Lines {
     /// Transfers the memory.
     pub memory: Box<dyn ByteStream>,
-    /// Transfers the changes to the root disk since it was copied.
-    pub disk: Box<dyn ByteStream>,
+    /// Transfers the changes to the root disk since it was copied. `None` if both hosts have the same disk.
+    pub disk: Option<Box<dyn ByteStream>>,
     /// The same for each other disk that the guest writes to, with its device name. Source and target use the same
     /// order.
     pub volumes: Vec<(String, Box<dyn ByteStream>)>,

@@ -17,6 +17,7 @@ mod nodes;
 mod pause;
 mod plug;
 mod recorded;
+mod remote;
 mod returning;
 mod screen;
 mod start;
@@ -117,6 +118,7 @@ pub struct QemuDriver {
     locks: InstanceLocks,
     /// Held from reading the list of a VM's layers until QEMU uses them. Not `locks`, which a shutdown holds for long.
     layer_locks: InstanceLocks,
+    disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
     sockets: Sockets,
     /// Accepts the calls of guests that come through the kernel.
     kernel_calls: OnceLock<Task<()>>,
@@ -152,6 +154,7 @@ impl QemuDriver {
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),
             layer_locks: InstanceLocks::default(),
+            disk_clients: OnceLock::new(),
             sockets: Sockets::default(),
             kernel_calls: OnceLock::new(),
         })

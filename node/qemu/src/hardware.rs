@@ -29,7 +29,7 @@ mod saved;
 
 use std::path::Path;
 
-use basalt_driver::{Error, FirmwareKind, GuestSpec, Vm};
+use basalt_driver::{Error, FirmwareKind, GuestSpec, RemoteDisk, Vm};
 use basalt_layers::Chain;
 use basalt_model::device::USB_PORTS;
 use basalt_model::instance::VM_MEMORY;
@@ -45,7 +45,7 @@ use crate::vsock::{self, Vsock};
 use arguments::{Arguments, escape, memory_backend, words};
 pub(crate) use basalt_vm::process::user;
 pub(crate) use device::{Device, Plugged};
-pub(crate) use drive::{Drive, guest_name};
+pub(crate) use drive::{Drive, REMOTE_NODE, guest_name};
 pub(crate) use features::{HostCpu, is_enlightenment};
 pub(crate) use file_system::FileSystem;
 pub(crate) use headroom::{Headroom, MORE_MEMORY, processor_slots, processor_slots_here};
@@ -83,6 +83,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) devices: &'a Devices,
     /// The layers of its root disk, unless that is raw.
     pub(crate) layers: Option<&'a Chain>,
+    pub(crate) remote_root: Option<&'a RemoteDisk>,
     /// The NUMA nodes of the host that have its memory; none for any.
     pub(crate) nodes: &'a [u32],
     /// Whether the VM comes from another host, and waits for its memory.

@@ -26,6 +26,7 @@ mod gate;
 pub mod host_info;
 mod idle_cache;
 pub mod inherited;
+mod keyed_locks;
 pub mod metrics;
 mod shutdown;
 mod supervisor;
@@ -40,6 +41,7 @@ pub use command::{
 pub use fs::ignore_missing;
 pub use gate::{Gate, Guard};
 pub use idle_cache::IdleCache;
+pub use keyed_locks::KeyedLocks;
 pub use shutdown::Shutdown;
 pub use supervisor::{OnExit, Supervisor};
 pub use task::{Panicked, Task, spawn, spawn_blocking};

@@ -230,8 +230,9 @@ impl Fill for Rest {
         let Rest { content: Content { backup_target, series, guid, check, pools }, growth, .. } = *self;
         let progress = Progress::new();
         let _shown = pools.transfers.show(to.id, &progress);
-        let restored =
-            backup_target.restore((series, guid), (store, &growth::widened(to, &growth)), check, &progress).await;
+        let restored = backup_target
+            .restore((series, guid), (store, &growth::widened(store, to, &growth)), check, &progress)
+            .await;
         growth::fit(store, to, growth, restored).await
     }
 }

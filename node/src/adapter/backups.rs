@@ -186,7 +186,8 @@ impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let Rest { file, contents, growth, .. } = *self;
         let contents = Contents { largest_disk: growth::most(to, &growth), ..contents };
-        let restored = file.restore((store, PLACE), &growth::widened(to, &growth), &contents, &Progress::new()).await;
+        let restored =
+            file.restore((store, PLACE), &growth::widened(store, to, &growth), &contents, &Progress::new()).await;
         growth::fit(store, to, growth, restored).await
     }
 }

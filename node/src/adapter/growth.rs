@@ -23,8 +23,9 @@ pub(super) fn most(to: &NewVolume, growth: &Growth) -> Option<u64> {
 }
 
 /// Returns the volume to restore the content to. A disk gets the size that it was saved with.
-pub(super) fn widened(to: &NewVolume, growth: &Growth) -> NewVolume {
-    let Some(size) = size(to) else { return *to };
+pub(super) fn widened(store: &Store, to: &NewVolume, growth: &Growth) -> NewVolume {
+    let is_fixed = to.content == Content::Files && store.volumes.formats_files();
+    let Some(size) = size(to).filter(|_| !is_fixed) else { return *to };
     let size = (to.content == Content::Files).then(|| most(to, growth).unwrap_or(UNLIMITED.max(size)));
     NewVolume { size, accounting: Accounting { reserves: false, ..to.accounting }, ..*to }
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use basalt_model::level::LEVEL_9;
 use basalt_model::pool::Pool;
+use basalt_model::volume::Content;
 use basalt_model::{
     Cluster, ClusterState, Generation, InstanceId, NetworkName, NodeId, PoolName, ProjectName, StateView, VolumeId,
 };
@@ -105,6 +106,10 @@ impl Records {
             }
             return;
         };
+        // Its file system is mounted read-only.
+        if now.is_shared_pool(&pool) && now.volumes.get(&id).is_some_and(|volume| volume.content == Content::Iso) {
+            return;
+        }
         let bytes = match record.encode() {
             Ok(bytes) => bytes,
             Err(error) => return tracing::error!(volume = %id, %error, "its record cannot be encoded"),

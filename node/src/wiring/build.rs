@@ -77,7 +77,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let cluster: Arc<dyn Cluster> = raft.clone();
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
-    let pools = Arc::new(Pools::new(StorageHost { engine: engine.layers.clone(), ..storage }));
+    let pools = engine.pools(storage);
     let (abilities, facts) = engine::abilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));

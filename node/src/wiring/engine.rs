@@ -12,12 +12,15 @@ use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_microvm::MicroDriver;
 use basalt_migration::lease::guard;
 use basalt_model::instance;
+use basalt_model::pool::PoolKind;
 use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
+use basalt_pools::Pools;
 use basalt_port::HostFacts;
 use basalt_qemu::QemuDriver;
 use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
+use basalt_storage::StorageHost;
 use basalt_vm::Options;
 use futures_util::future::join_all;
 
@@ -26,8 +29,8 @@ use crate::config::{Config, Engine, Raw};
 
 pub(super) struct Built {
     pub(super) drivers: Drivers,
-    /// The driver whose guests can have disks with layers.
-    pub(super) layers: Option<Arc<dyn basalt_layers::Engine>>,
+    /// The driver that opens layers and remote disks itself, and so works with the pools.
+    pub(super) qemu: Option<Arc<QemuDriver>>,
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
     pub(super) boot: HostBoot,
@@ -35,7 +38,7 @@ pub(super) struct Built {
 
 /// Builds the drivers of the configured engine.
 pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor: &Supervisor) -> anyhow::Result<Built> {
-    let mut layers = None;
+    let mut with_pools = None;
     let (drivers, boot) = match config.engine {
         Engine::Lxc => {
             let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
@@ -46,7 +49,7 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
             let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
-            layers = Some(Arc::clone(&qemu) as Arc<dyn basalt_layers::Engine>);
+            with_pools = Some(Arc::clone(&qemu));
             (Drivers::new([lxc, qemu, micro]), boot_id()?)
         }
         Engine::Fake => {
@@ -57,7 +60,19 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
         }
     };
     let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
-    Ok(Built { drivers, layers, host_network: config.engine == Engine::Lxc, boot })
+    Ok(Built { drivers, qemu: with_pools, host_network: config.engine == Engine::Lxc, boot })
+}
+
+impl Built {
+    /// Returns the pools of this host, connected with the engine.
+    pub(super) fn pools(&self, host: StorageHost) -> Arc<Pools> {
+        let engine = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::Engine>);
+        let pools = Arc::new(Pools::new(StorageHost { engine, ..host }));
+        if let Some(qemu) = &self.qemu {
+            qemu.set_disk_clients(pools.disk_clients());
+        }
+        pools
+    }
 }
 
 /// What a process needs to find the guests of this node: see [`guarded`].
@@ -149,7 +164,8 @@ fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) 
 /// logged.
 async fn storage(runner: &Arc<dyn CommandRunner>, engine: Engine) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    for (kind, verdict) in basalt_storage::probe(&**runner).await {
+    let (local, ceph) = tokio::join!(basalt_storage::probe(&**runner), basalt_ceph::probe(&**runner));
+    for (kind, verdict) in local.into_iter().chain([(PoolKind::Ceph, ceph)]) {
         match verdict {
             Ok(version) => {
                 found.insert(kind.as_str().to_owned(), version);

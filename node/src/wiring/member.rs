@@ -19,6 +19,7 @@ use basalt_controller::metrics::{FailoverMetrics, NetworkMetrics, SchedulerMetri
 use basalt_controller::moves::InstanceMoves;
 use basalt_controller::network::{self, Connect, LogicalNetworks};
 use basalt_controller::placement::InstancePlacement;
+use basalt_controller::shared_volumes::SharedVolumes;
 use basalt_controller::snapshot_expiry::SnapshotExpiry;
 use basalt_controller::snapshot_schedule::SnapshotSchedule;
 use basalt_controller::standby::StandbyCopies;
@@ -270,6 +271,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let schedule = BackupSchedule::new(cluster(), clock());
     let backups = schedule.overdue();
     start.controller("scheduled backups", schedule);
+    start.controller("shared volumes", SharedVolumes { cluster: cluster() });
     start.controller("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
     let standbys = PeerStandbys {
         cluster: cluster(),

@@ -63,7 +63,11 @@ impl ClusterState {
     /// # Errors
     /// Returns the refusal; the state is unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
+        let before = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
+        if let Some(before) = before {
+            volume::shared::follow(self, &before).inspect_err(|_| self.clone_from(&before))?;
+        }
         snapshot_group::follow(self);
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Failover: another member takes over the instances of one that is lost, with their standby copies.
+//! Failover: another member takes over the instances of one that is lost, with their standby copies or their shared
+//! volumes.
 //!
 //! ```text
 //!  owner                         leader                            member with a copy
@@ -75,7 +76,7 @@ impl Instance {
 impl ClusterState {
     /// Says why no other member could take over an instance, whatever happens to its own one.
     pub fn stays_with_member(&self, instance: &Instance) -> Option<String> {
-        if self.standbys_of(instance.id).next().is_none() {
+        if self.standbys_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
         self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance))
@@ -92,7 +93,7 @@ impl ClusterState {
         }
         let group = self.group_of(instance);
         let lacks = |other: &&Instance| {
-            let key = if !self.wants_copies(other) {
+            let key = if !self.wants_copies(other) && !self.is_shared_volume(other.id) {
                 keys::instance::REPLICATION_TARGETS.name()
             } else if self.wants_failover(instance) && !self.wants_failover(other) {
                 keys::instance::REPLICATION_FAILOVER.name()
@@ -125,6 +126,9 @@ impl ClusterState {
     pub fn standby_warnings(&self, instance: &Instance) -> Vec<String> {
         if !self.wants_copies(instance) {
             return Vec::new();
+        }
+        if self.is_shared_volume(instance.id) {
+            return vec![format!("{} has no effect in a shared pool", keys::instance::REPLICATION_TARGETS)];
         }
         if let Some(why) = self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance)) {
             return vec![format!("the instance cannot fail over: {why}")];

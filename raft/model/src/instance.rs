@@ -56,6 +56,8 @@ pub const VM_MEMORY: u64 = 1 << 30;
 pub const VM_HARDWARE: &str = "hardware.json";
 /// Directory with what the TPM of a virtual machine remembers, beside that file.
 pub const VM_TPM: &str = "tpm";
+/// The share for the agent of a virtual machine, and the CD with the same files. Each start writes them again.
+pub const VM_GENERATED: [&str; 2] = ["config", "agent.iso"];
 
 /// Initial contents of the root file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

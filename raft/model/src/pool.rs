@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_10};
 use crate::{Generation, NodeId, PoolName};
 
 /// How the version of a ZFS begins that is a program of the host, not a part of its kernel. Nobody maintains it, so it is
@@ -21,10 +21,12 @@ pub enum PoolKind {
     Zfs,
     /// Level 9.
     Btrfs,
+    /// Level 10: RBD images in a Ceph cluster.
+    Ceph,
 }
 
 impl PoolKind {
-    const ALL: [PoolKind; 3] = [PoolKind::Dir, PoolKind::Zfs, PoolKind::Btrfs];
+    const ALL: [PoolKind; 4] = [PoolKind::Dir, PoolKind::Zfs, PoolKind::Btrfs, PoolKind::Ceph];
 
     /// Returns the kind with this API name.
     pub fn named(name: &str) -> Option<Self> {
@@ -37,6 +39,7 @@ impl PoolKind {
             PoolKind::Dir => "dir",
             PoolKind::Zfs => "zfs",
             PoolKind::Btrfs => "btrfs",
+            PoolKind::Ceph => "ceph",
         }
     }
 
@@ -44,21 +47,27 @@ impl PoolKind {
     pub fn copies_at_once(self) -> bool {
         match self {
             PoolKind::Dir => false,
-            PoolKind::Zfs | PoolKind::Btrfs => true,
+            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => true,
+        }
+    }
+
+    /// Whether all members access the same data.
+    pub fn is_shared(self) -> bool {
+        match self {
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => false,
+            PoolKind::Ceph => true,
         }
     }
 
     /// Returns where the data of a volume is that has this owner.
     pub(crate) fn locality(self, owner: NodeId) -> Locality {
-        match self {
-            PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => Locality::Member(owner),
-        }
+        if self.is_shared() { Locality::Shared } else { Locality::Member(owner) }
     }
 
     /// Whether a pool on a file of its own can grow on a member whose driver has this version.
     pub fn can_grow(self, version: Option<&str>) -> bool {
         match self {
-            PoolKind::Dir => false,
+            PoolKind::Dir | PoolKind::Ceph => false,
             PoolKind::Zfs => version.is_some_and(|version| !version.starts_with(ZFS_FUSE)),
             PoolKind::Btrfs => true,
         }
@@ -67,7 +76,7 @@ impl PoolKind {
     /// Whether LXD and Incus can read its file system's own streams of instances.
     pub fn has_common_streams(self) -> bool {
         match self {
-            PoolKind::Dir | PoolKind::Zfs => false,
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph => false,
             PoolKind::Btrfs => true,
         }
     }
@@ -77,6 +86,7 @@ impl PoolKind {
         match self {
             PoolKind::Dir | PoolKind::Zfs => 1,
             PoolKind::Btrfs => LEVEL_9,
+            PoolKind::Ceph => LEVEL_10,
         }
     }
 }
@@ -86,7 +96,7 @@ impl PoolKind {
 pub enum Locality {
     /// On the disks of one member. A change of owner copies the data.
     Member(NodeId),
-    /// On storage that all members reach. No driver provides this yet.
+    /// On storage that all members reach.
     Shared,
 }
 
@@ -114,4 +124,11 @@ pub struct Pool {
     pub member_config: BTreeMap<NodeId, BTreeMap<String, String>>,
     pub status: BTreeMap<NodeId, PoolStatus>,
     pub generation: Generation,
+}
+
+impl Pool {
+    /// Whether a member has reported that it can use the pool.
+    pub fn is_ready_on(&self, node: NodeId) -> bool {
+        matches!(self.status.get(&node), Some(PoolStatus::Ready { .. }))
+    }
 }

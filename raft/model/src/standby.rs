@@ -17,6 +17,15 @@ impl ClusterState {
         self.standbys.get(&id).into_iter().flatten().copied()
     }
 
+    /// Returns the members that have the data to take over an instance.
+    pub fn successors_of(&self, instance: &Instance) -> Vec<NodeId> {
+        if !self.needs_no_copy(instance) {
+            return self.standbys_of(instance.id).collect();
+        }
+        let owner = instance.placement.owner().map(|(owner, _)| owner);
+        self.members.keys().copied().filter(|node| Some(*node) != owner).collect()
+    }
+
     /// Returns the instances of which a member keeps a copy.
     pub fn standbys_on(&self, node: NodeId) -> impl Iterator<Item = InstanceId> {
         let kept = move |(id, nodes): (&InstanceId, &BTreeSet<NodeId>)| nodes.contains(&node).then_some(*id);
@@ -55,11 +64,15 @@ impl ClusterState {
         volume.is_standby() && (is_needed || is_chosen())
     }
 
-    /// Says why the storage volumes of a group get no copies: its VMs would be paused for a full copy in each round.
+    /// Says why the storage volumes of a group get no copies, and it cannot fail over.
     pub fn cannot_copy(&self, group: &InstanceGroup<'_>) -> Option<String> {
+        if self.is_mixed(group) {
+            return Some("only some of its volumes are in shared pools: move the others there, too".to_owned());
+        }
         if !group.needs_one_moment() {
             return None;
         }
+        // They would be paused for a full copy in each round.
         let vms = group.instances.iter().filter(|instance| instance.spec.kind == Kind::VirtualMachine);
         let disks = group.volumes.iter().filter(|volume| volume.content == Content::Block).map(|volume| volume.id);
         let pool = vms.map(|vm| VolumeId::from(vm.id)).chain(disks).find_map(|id| self.dir_pool_of(id))?;

@@ -10,6 +10,7 @@ mod find;
 mod group;
 mod job;
 mod report;
+mod shared;
 
 use std::fmt;
 
@@ -22,6 +23,7 @@ pub(crate) use find::has;
 pub use group::InstanceGroup;
 pub use job::{CopyOf, Job, JobRecord, Work};
 pub use report::Report;
+pub use shared::Custody;
 
 use crate::instance::{self, Config, Instance, Intent, Kind};
 use crate::pool::{Locality, Pool};

@@ -8,6 +8,7 @@ mod failover;
 mod held;
 mod kinds;
 mod moves;
+mod shared;
 mod world;
 
 use basalt_model::command::{

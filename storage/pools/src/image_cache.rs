@@ -2,7 +2,7 @@
 //! needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use basalt_model::instance::{self, Instance};
 use basalt_model::keys::project::LIMITS_IMAGES;
 use basalt_model::project::Project;
 use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView, quota, restriction};
+use basalt_runtime::KeyedLocks;
 use basalt_step::StepError;
 use basalt_storage::image::{ImageFiles, ImageStore};
 use basalt_storage::{Origin, Progress, Store};
@@ -32,7 +33,7 @@ pub struct ImageCache {
     pub store: ImageStore,
     fetch: Arc<dyn Fetch>,
     /// One lock per piece of work: a second caller waits, and then finds the work done.
-    busy: Mutex<BTreeMap<Work, Weak<tokio::sync::Mutex<()>>>>,
+    busy: KeyedLocks<Work>,
     /// Images that were uploaded or fetched but are not in the replicated state yet; the sweep spares them.
     pending: Mutex<BTreeMap<Fingerprint, Awaited>>,
 }
@@ -72,7 +73,9 @@ fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fin
             && view.root_pool(&user.project, &user.spec).as_ref() == Some(pool)
     };
     let mut images = view.images.values().filter(|image| image.fingerprint == *fingerprint).peekable();
-    images.peek().is_some() && images.all(is_of_tenant) && !view.concerning(me).any(uses)
+    let is_used =
+        || if view.is_shared_pool(pool) { view.instances.values().any(uses) } else { view.concerning(me).any(uses) };
+    images.peek().is_some() && images.all(is_of_tenant) && !is_used()
 }
 
 /// How long files wait for their image. An image that is not in the replicated state by then never will be: its
@@ -82,7 +85,7 @@ const PENDING: Duration = Duration::from_secs(900);
 impl ImageCache {
     /// Creates a cache that keeps images in `store` and gets missing ones through `fetch`.
     pub fn new(store: ImageStore, fetch: Arc<dyn Fetch>) -> Self {
-        ImageCache { store, fetch, busy: Mutex::default(), pending: Mutex::default() }
+        ImageCache { store, fetch, busy: KeyedLocks::default(), pending: Mutex::default() }
     }
 
     /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
@@ -108,15 +111,7 @@ impl ImageCache {
 
     /// Returns the lock to hold while making or removing an image's files, or its copy in `pool`.
     fn lock(&self, fingerprint: &Fingerprint, pool: Option<&PoolName>) -> Arc<tokio::sync::Mutex<()>> {
-        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
-        let work = (fingerprint.clone(), pool.cloned());
-        if let Some(held) = busy.get(&work).and_then(Weak::upgrade) {
-            return held;
-        }
-        busy.retain(|_, held| held.strong_count() > 0);
-        let lock = Arc::default();
-        busy.insert(work, Arc::downgrade(&lock));
-        lock
+        self.busy.of((fingerprint.clone(), pool.cloned()))
     }
 
     /// Takes all locks of an image in order to remove it; `None` if any of them is in use.

@@ -29,7 +29,11 @@ pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Resul
 /// Returns the volume that an instance has on this root disk.
 pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
     let volume = NewVolume::root(instance.id, epoch, instance.spec.kind.into(), root.size);
-    let has_layers = |pool: &Pool| pool.kind == PoolKind::Dir && VOLUME_BLOCK_TYPE.of(&pool.config) == "qcow2";
+    let has_layers = |pool: &Pool| match pool.kind {
+        PoolKind::Dir => VOLUME_BLOCK_TYPE.of(&pool.config) == "qcow2",
+        PoolKind::Zfs | PoolKind::Btrfs => false,
+        PoolKind::Ceph => true,
+    };
     let layered = view.pools.get(&root.pool).is_some_and(has_layers)
         && instance.spec.kind == Kind::VirtualMachine
         && !microvm::is_chosen(&view.expanded_config(&instance.project, &instance.spec));

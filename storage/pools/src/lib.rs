@@ -16,6 +16,7 @@ pub mod image_cache;
 pub mod layout;
 mod lock;
 pub mod metrics;
+mod shared;
 pub mod snapshot_views;
 pub mod space;
 pub mod standby_copies;
@@ -24,9 +25,11 @@ pub mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use basalt_driver::DiskClients;
 use basalt_model::command::PoolCommand;
+use basalt_model::instance::Instance;
 use basalt_model::pool::{Pool, PoolStatus};
-use basalt_model::{Cluster, Command, NodeId, PoolName, StateView, VolumeId, keys};
+use basalt_model::{Cluster, ClusterState, Command, NodeId, PoolName, StateView, VolumeId, keys};
 use basalt_runtime::CommandRunner;
 use basalt_step::user_error::plain;
 use basalt_storage::{ErrorKind, StorageHost, Store};
@@ -35,6 +38,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use health::Health;
 use lock::Locks;
 pub use lock::{VolumeGuard, VolumeLock};
+use shared::SharedPools;
 use snapshot_views::SnapshotViews;
 use standby_copies::Copies;
 use transfers::Transfers;
@@ -62,6 +66,7 @@ struct Failure {
 pub struct Pools {
     host: StorageHost,
     slots: Mutex<BTreeMap<PoolName, Slot>>,
+    shared: Arc<SharedPools>,
     locks: Locks,
     pool_locks: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
     /// Space of each pool when it was last checked.
@@ -80,9 +85,9 @@ pub struct Pools {
 impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
-        let (slots, locks, pool_locks, space, reported, transfers, snapshot_views) = Default::default();
+        let (slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views) = Default::default();
         let (copies, health) = (Copies::read(host.state_dir.join("standby-copies")), watch::channel(BTreeMap::new()).0);
-        Pools { host, slots, locks, pool_locks, space, reported, transfers, snapshot_views, copies, health }
+        Pools { host, slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views, copies, health }
     }
 
     /// Returns the runner for programs that work on volumes.
@@ -93,6 +98,22 @@ impl Pools {
     /// Returns the host, for pools that the cluster does not know.
     pub fn host(&self) -> &StorageHost {
         &self.host
+    }
+
+    /// Returns what records QEMU's clients of shared disks.
+    pub fn disk_clients(&self) -> Arc<dyn DiskClients> {
+        self.shared.clone()
+    }
+
+    /// Writes to shared pools what only this host has of an instance's volumes.
+    pub async fn flush(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
+        let attached = state.volumes_of(instance).into_iter().map(|volume| volume.id);
+        for id in attached.chain([instance.id.into()]).collect::<Vec<_>>() {
+            for pool in self.shared.with(id) {
+                pool.flush(id).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the health of each pool that was looked at.
@@ -176,12 +197,12 @@ impl Pools {
     }
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
-    pub async fn look(&self, cluster: &dyn Cluster, me: NodeId, view: &StateView, name: &PoolName) {
+    pub async fn look(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
         self.reported().remove(name);
         let Some(pool) = view.pools.get(name) else { return self.close(cluster, me, name).await };
         let held = self.slots().get(name).cloned();
         if let Some(held) = held.filter(|held| elsewhere(held.definition(), pool, me)) {
-            self.clean_up(me, name, &held).await;
+            self.clean_up(cluster, me, name, &held).await;
             self.slots().remove(name);
         }
         let has_new_config = match self.slots().get_mut(name) {
@@ -193,11 +214,11 @@ impl Pools {
             Some(_) | None => None,
         };
         match has_new_config {
-            None => self.open_one(me, pool).await,
+            None => self.open_one(cluster, me, pool).await,
             Some(true) => self.update(me, pool).await,
             Some(false) => {}
         }
-        self.report(cluster, me, pool).await;
+        self.report(&**cluster, me, pool).await;
     }
 
     async fn update(&self, me: NodeId, pool: &Pool) {
@@ -207,9 +228,13 @@ impl Pools {
         }
     }
 
-    async fn open_one(&self, me: NodeId, pool: &Pool) {
-        let config = config_of(pool, me);
-        let slot = match basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config).await {
+    async fn open_one(&self, cluster: &Arc<dyn Cluster>, me: NodeId, pool: &Pool) {
+        let opened = if pool.kind.is_shared() {
+            self.shared.open(&self.host, cluster, pool).await
+        } else {
+            basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config_of(pool, me)).await
+        };
+        let slot = match opened {
             Ok(store) => Slot::Open(store, pool.clone()),
             Err(error) => {
                 tracing::warn!(pool = %pool.name, %error, "the storage pool cannot be opened");
@@ -258,14 +283,14 @@ impl Pools {
 
     /// Removes a pool that is no longer defined: only if it is empty, and only after the quorum has confirmed the
     /// removal.
-    async fn close(&self, cluster: &dyn Cluster, me: NodeId, name: &PoolName) {
+    async fn close(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName) {
         let Ok(fresh) = cluster.linearizable().await else { return };
         if fresh.pools.contains_key(name) {
             return;
         }
         let slot = self.slots().get(name).cloned();
         if let Some(slot) = slot
-            && !self.clean_up(me, name, &slot).await
+            && !self.clean_up(cluster, me, name, &slot).await
         {
             return;
         }
@@ -274,13 +299,17 @@ impl Pools {
     }
 
     /// Removes what a pool has on this host. Returns whether there is nothing more to do.
-    async fn clean_up(&self, me: NodeId, name: &PoolName, slot: &Slot) -> bool {
+    async fn clean_up(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName, slot: &Slot) -> bool {
         let (pool, opened) = match slot {
             Slot::Open(_, pool) => (pool, true),
             Slot::Failed(failure, pool) if failure.begun => (pool, false),
             Slot::Failed(..) => return true,
         };
-        let removed = basalt_storage::remove_pool(&self.host, name, pool.kind, &config_of(pool, me)).await;
+        let removed = if pool.kind.is_shared() {
+            self.shared.remove(&self.host, cluster, pool).await
+        } else {
+            basalt_storage::remove_pool(&self.host, name, pool.kind, &config_of(pool, me)).await
+        };
         if let Err(error) = &removed {
             tracing::warn!(pool = %name, %error, "the removed storage pool could not be cleaned up");
         }
@@ -303,7 +332,10 @@ impl Slot {
 fn elsewhere(held: &Pool, pool: &Pool, me: NodeId) -> bool {
     let place = |pool: &Pool| {
         let mut config = config_of(pool, me);
-        config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local));
+        config.retain(|key, _| {
+            keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local)
+                || keys::pool::CEPH.contains(&key.as_str())
+        });
         (pool.kind, config)
     };
     pool.generation <= held.generation && place(held) != place(pool)

@@ -13,16 +13,14 @@
 
 mod merge;
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use basalt_layers::{Chain, Export, Followed, Format, Layer};
 use basalt_model::{Fingerprint, VolumeId};
-use basalt_runtime::Invocation;
+use basalt_runtime::{Invocation, KeyedLocks};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
@@ -45,16 +43,11 @@ pub(super) struct Stored {
 
 /// Serialises changes of each volume's chains, and the opening of their files. Never held during a long copy.
 #[derive(Debug, Default)]
-pub(super) struct ChainLocks(Mutex<HashMap<VolumeId, Weak<tokio::sync::Mutex<()>>>>);
+pub(super) struct ChainLocks(KeyedLocks<VolumeId>);
 
 impl ChainLocks {
     pub(super) fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, lock| lock.strong_count() > 0);
-        let lock: Arc<_> = all.get(&id).and_then(Weak::upgrade).unwrap_or_default();
-        all.insert(id, Arc::downgrade(&lock));
-        drop(all);
-        lock.blocking_lock_owned()
+        self.0.of(id).blocking_lock_owned()
     }
 }
 

@@ -324,7 +324,7 @@ fn found(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
 }
 
 /// Creates the content of an empty volume.
-pub(crate) fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
+pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
     if volume.content != Content::Files {
         return disk::create(directory, volume.content);
     }

@@ -8,8 +8,7 @@ use super::build::DirBuild;
 use super::stamp::SnapshotStamp;
 use super::{DirStore, Inner};
 use crate::cancellation::Cancellation;
-use crate::transfer::{self, Label, Source};
-use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Snapshots, Streams, shift};
+use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift, transfer};
 
 #[async_trait]
 impl Streams for DirStore {
@@ -34,14 +33,7 @@ impl Streams for DirStore {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let mut sources = Vec::new();
-        for (old, new) in &selection.snapshots {
-            let view = self.view(from, Point::Snapshot(*old)).await?;
-            sources.push(Source { label: Label::Snapshot(*new), view, live: false });
-        }
-        let view = self.view(from, selection.point).await?;
-        sources.push(Source { label: Label::Point, view, live: selection.point == Point::Now });
-        transfer::send(&self.place(), sources, out, progress).await
+        transfer::send_views(&self.place(), self, (from, selection), out, progress).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {

@@ -27,7 +27,7 @@ use crate::confined::{NodeKind, Tree, acl};
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
-pub(crate) async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
+pub async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
     // The rules know the number of free bytes, not the pool.
     unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.place))?;
     // A program may have ended between two checks, and others may have written at the same time.

@@ -189,10 +189,12 @@ async fn refusals(store: &Store) {
     let mut build = begin(store, &to, Some(taken[0])).await;
     assert_eq!(kind(build.snapshot(taken[1], foreign()).await), ErrorKind::Invalid);
     drop(build);
-    let mut build = begin(store, &new_files(id(), Epoch(1), None), None).await;
+    let other = new_files(id(), Epoch(1), None);
+    let mut build = begin(store, &other, None).await;
     ok(build.snapshot(taken[0], foreign()).await);
     assert_eq!(kind(build.snapshot(taken[0], foreign()).await), ErrorKind::Invalid);
     drop(build);
+    ok(store.volumes.destroy(other.id).await);
     is_untouched(store, from, taken).await;
     ok(store.volumes.destroy(from).await);
 }

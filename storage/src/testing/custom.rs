@@ -37,6 +37,7 @@ async fn top_directories(store: &Store) {
         assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").owner, Owner::Custom);
         ok(store.volumes.destroy(volume.id).await);
         assert_eq!(top(begin(store, &volume, None).await.state(false, None).await), expect, "an empty state");
+        ok(store.volumes.destroy(volume.id).await);
     }
 }
 

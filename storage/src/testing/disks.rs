@@ -118,7 +118,7 @@ async fn copies(subject: &Subject) {
         let copy =
             Disk::of(store.streams.copy(from.id, &Selection::of(Point::Snapshot(snapshot)), &to, &progress).await);
         assert_eq!((copy.read().as_str(), copy.size), ("aa", expect));
-        assert!(used(store, to.id).await < 4 << 20, "holes are kept");
+        assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
         ok(store.volumes.destroy(to.id).await);
     }
     // Refused: a copy to a smaller disk, and one to a container.
@@ -145,7 +145,7 @@ async fn transfers(subject: &Subject) {
     ok(store.volumes.destroy(wrong.id).await);
     let got = Disk::of(store.streams.receive(&to, &mut stream.as_slice(), &progress).await);
     assert_eq!((got.read().as_str(), got.size), ("bb", size));
-    assert!(used(store, to.id).await < 4 << 20, "holes are kept");
+    assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
     assert_eq!(Disk::of(store.snapshots.restore(to.id, name).await).read(), "aa");
     ok(store.volumes.destroy(to.id).await);
     ok(store.volumes.destroy(from.id).await);

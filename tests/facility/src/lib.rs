@@ -8,6 +8,7 @@
 //!
 //! Each test detects its own requirements, except those that tests of several crates share.
 
+pub mod ceph;
 pub mod zfs;
 
 use std::io::Write as _;

@@ -107,6 +107,8 @@ impl Node {
         let mut command = self.inside(Path::new(program));
         command
             .args(arguments)
+            // Where the tests of Ceph put their cluster. No test may use that of the host.
+            .env("CEPH_CONF", self.dir.with_file_name("ceph").join("ceph.conf"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share the log")?)
             .stderr(log)

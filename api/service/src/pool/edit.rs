@@ -35,6 +35,10 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
     let shown = shown_config(&pool, part);
     let mut wanted = checked(call, if replace { given } else { spec::merged(&shown, given) }, &shown)?;
     let warnings = ignored(pool.kind, &spec::new_values(&wanted, &shown));
+    let differs = |key: &&str| pool.kind.is_shared() && shown.get(*key) != wanted.get(*key);
+    if let Some(key) = pool::CEPH.into_iter().find(differs) {
+        return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
+    }
     let grown = grow(call, &pool, part, (&shown, &wanted)).await?;
     let options = pool::BTRFS_MOUNT_OPTIONS.text(&wanted).filter(|_| pool.kind == PoolKind::Btrfs);
     if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&shown) != Some(*options)) {

@@ -13,7 +13,8 @@ pub(super) fn warning(
 ) -> Option<String> {
     let is_vain = |spec: &Spec| {
         let config = state.expanded_config(project, spec);
-        REPLICATION_FAILOVER.of(&config) && REPLICATION_TARGETS.of(&config) == 0
+        let is_shared = state.root_pool(project, spec).is_some_and(|pool| state.is_shared_pool(&pool));
+        REPLICATION_FAILOVER.of(&config) && REPLICATION_TARGETS.of(&config) == 0 && !is_shared
     };
     let is_new = is_vain(spec) && !present.is_some_and(is_vain);
     is_new.then(|| {

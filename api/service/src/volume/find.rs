@@ -48,6 +48,7 @@ pub(crate) fn named<'a>(
     let valid = VolumeName::new(name).map_err(|_| missing())?;
     let owner = |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
     let all = view.volumes_named(pool, project, &valid);
+    let member = member.filter(|_| !view.is_shared_pool(pool));
     let mut found: Vec<&CustomVolume> =
         all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
     if found.iter().any(|volume| !volume.is_successor()) {

@@ -67,7 +67,7 @@ fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bo
         return Err(format!("Bringing {name} to {}", to.name));
     }
     let stays = |why: String| Ok(Fate { id: instance.id, to: None, why: Some(why) });
-    if view.standbys_of(instance.id).next().is_none() {
+    if view.successors_of(instance).is_empty() {
         return stays("no other member has a copy of it".into());
     }
     // Any other failure is that of an earlier move.

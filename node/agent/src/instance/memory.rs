@@ -76,6 +76,9 @@ async fn save(
     spare: Option<u64>,
 ) -> Result<(), StepError> {
     let engine = driver.stateful().ok_or("the memory of containers cannot be saved")?;
+    if view.is_shared_volume(instance.id) {
+        return Err(StepError::Refused("memory cannot be saved in a shared pool: omit --stateful".into()));
+    }
     let spare = spare.filter(|spare| limit.is_none_or(|limit| *spare < limit));
     let Err(error) = engine.save(instance.id, name, spare.or(limit)).await else { return Ok(()) };
     // Engines know one limit, and name it after this key.

@@ -31,6 +31,11 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     if let Some((field, why)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {why}")));
     }
+    let mut pools = view.volume_disks(&instance.project, &instance.spec).into_iter().map(|(_, disk)| disk.pool);
+    let is_micro = instance.spec.kind == Kind::VirtualMachine && microvm::is_chosen(&config);
+    if is_micro && (view.is_shared_volume(instance.id) || pools.any(|pool| view.is_shared_pool(&pool))) {
+        return Err(StepError::Refused(format!("a microVM has no disks in shared pools: {}", microvm::REMEDY)));
+    }
     let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = Host {
         old_groups: Path::new(SYSTEMD_GROUPS).exists(),

@@ -73,6 +73,12 @@ impl Process {
         }
     }
 
+    /// Asks the process to end, and returns whether it has within the limit.
+    pub async fn terminate(self, limit: Duration) -> io::Result<bool> {
+        self.open()?.map_or(Ok(()), |handle| handle.signal(Signal::TERM))?;
+        self.ended_within(limit).await
+    }
+
     /// Kills the process; succeeds if it has already ended.
     pub fn kill(self) -> io::Result<()> {
         match self.open()? {

@@ -69,7 +69,8 @@ impl MicroDriver {
             let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
             Ok((name, File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?, line))
         };
-        let all = std::iter::once((ROOT.to_owned(), lines.disk)).chain(lines.volumes);
+        let root = lines.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
+        let all = std::iter::once((ROOT.to_owned(), root)).chain(lines.volumes);
         Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
     }
 

@@ -104,7 +104,7 @@ fn other_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 
 /// Returns the line for the memory, and those for the disks with the names of their devices, the root disk first.
 fn split(lines: Lines) -> (Box<dyn ByteStream>, Vec<DiskLine>) {
-    (lines.memory, std::iter::once((ROOT.to_owned(), lines.disk)).chain(lines.volumes).collect())
+    (lines.memory, lines.disk.map(|line| (ROOT.to_owned(), line)).into_iter().chain(lines.volumes).collect())
 }
 
 /// Copies bytes in both directions until both ends are closed.

@@ -4,12 +4,11 @@
 //! the agent of each guest every few seconds, so a pause waits for those calls to end. After traffic of a user during a pause,
 //! `contact` gives the guest another device.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use basalt_driver::Error;
 use basalt_model::InstanceId;
+use basalt_runtime::KeyedLocks;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::{QemuDriver, qmp_error};
@@ -23,20 +22,12 @@ const SETTLE: Duration = Duration::from_millis(100);
 
 /// The periodic calls to the agents of guests that are under way.
 #[derive(Debug, Default)]
-pub(super) struct Calls(Mutex<BTreeMap<InstanceId, Weak<RwLock<()>>>>);
+pub(super) struct Calls(KeyedLocks<InstanceId, RwLock<()>>);
 
 impl Calls {
     /// Delays pauses of a guest, until what is returned is dropped. The guest may be paused already.
     pub(super) async fn begin(&self, id: InstanceId) -> OwnedRwLockReadGuard<()> {
-        self.of(id).read_owned().await
-    }
-
-    fn of(&self, id: InstanceId) -> Arc<RwLock<()>> {
-        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        guests.retain(|_, calls| calls.strong_count() > 0);
-        let calls = guests.get(&id).and_then(Weak::upgrade).unwrap_or_default();
-        guests.insert(id, Arc::downgrade(&calls));
-        calls
+        self.0.of(id).read_owned().await
     }
 }
 
@@ -44,7 +35,7 @@ impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
         let _no_calls = if vsock::has_program(self.directory(id).path()) {
-            let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.of(id).write_owned()).await;
+            let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.0.of(id).write_owned()).await;
             tokio::time::sleep(SETTLE).await;
             held.ok()
         } else {

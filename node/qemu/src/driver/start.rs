@@ -32,7 +32,7 @@ use super::plug::disks::limit;
 use super::plug::usb_filters;
 use super::recorded::{Hardware, READ};
 use super::vm_record::VmRecord;
-use super::{QemuDriver, agent_status, merge, qmp_error};
+use super::{QemuDriver, agent_status, merge, qmp_error, remote};
 use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, Drive, FileSystem, Recorded, SCREEN_SOCKET, Setup};
 use crate::passthrough;
@@ -192,7 +192,8 @@ impl QemuDriver {
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
         directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let launched = async {
-            let (mut qmp, process) = self.launch(guest, (&hardware.devices, &record), &vsock, command).await?;
+            let launch = self.launch(guest, (&hardware.devices, &record), &vsock, command);
+            let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record(guest, hardware, &mut qmp).await?;
             if let Some(directory) = &hardware.memory {
                 drop(qmp);
@@ -268,6 +269,7 @@ impl QemuDriver {
         let layers = hardware.devices.root().map_or(Ok(None), Drive::layers);
         let layers = layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::check).map(|()| layers));
         let layers = layers.map_err(step(id, "open the layers of its root disk"))?;
+        let remote_root = remote::root(id, &hardware.devices)?;
         let setup = Setup {
             directory: directory.path(),
             version,
@@ -280,6 +282,7 @@ impl QemuDriver {
             serves_screen: self.serves_screen(&program, vm).await?,
             devices: &hardware.devices,
             layers: layers.as_ref(),
+            remote_root: remote_root.as_ref(),
             nodes: &nodes,
             arrives: hardware.arrives,
         };

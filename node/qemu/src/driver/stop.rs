@@ -42,6 +42,7 @@ impl QemuDriver {
         let id = stamp.id;
         let process = self.discover(stamp, false).await?.process;
         if let Some(process) = process.or_else(|| process_of(&self.directory(id))) {
+            self.close_client(id, process).await;
             kill(id, process).await?;
         }
         self.clean_up(id).await

@@ -266,15 +266,20 @@ impl Plugged {
                 let tap = format!("tap,id={id},ifname={name},script=no,downscript=no,vhost={vhost}{queues}");
                 out.option("-netdev", tap);
             }
-            Device::Drive(drive) => match setup.layers.filter(|chain| chain.directory == drive.path) {
-                None => out.option("-blockdev", drive.node(&drive.path.to_string_lossy()).to_string()),
-                Some(chain) => {
-                    let (nodes, top) = chain.nodes(true, drive.cache());
-                    for node in nodes.into_iter().chain([drive.node_on(top.into())]) {
-                        out.option("-blockdev", node.to_string());
+            Device::Drive(drive) => {
+                let layers = setup.layers.filter(|chain| chain.directory == drive.path);
+                let nodes = match (layers, setup.remote_root.filter(|_| drive.name == ROOT)) {
+                    (Some(chain), _) => {
+                        let (nodes, top) = chain.nodes(true, drive.cache());
+                        nodes.into_iter().chain([drive.node_on(top.into())]).collect()
                     }
+                    (None, Some(remote)) => drive.remote_nodes(remote).into(),
+                    (None, None) => vec![drive.node(&drive.path.to_string_lossy())],
+                };
+                for node in nodes {
+                    out.option("-blockdev", node.to_string());
                 }
-            },
+            }
             Device::FileSystem(_) => {
                 let socket = virtiofs::socket(setup.directory, self.place);
                 out.option(

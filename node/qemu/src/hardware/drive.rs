@@ -5,7 +5,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use basalt_driver::{Disk, Error, Medium, Vm};
+use basalt_driver::{Disk, Error, Medium, RemoteDisk, Vm};
 use basalt_layers::{Cache, Chain};
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
 use basalt_vm::agent::cd;
@@ -19,6 +19,8 @@ use serde_json::{Value, json};
 const MAX_NAME: usize = 25;
 /// Name of the root disk.
 pub(super) const ROOT: &str = "root";
+/// Name of the block node of a remote root disk.
+pub(crate) const REMOTE_NODE: &str = "remote";
 
 /// A file or block device that a guest sees as a disk or CD.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,10 +43,12 @@ pub(crate) struct Drive {
 }
 
 impl Drive {
-    /// The root disk, in the file, device or directory of layers at `path`.
+    /// The root disk, in the file, device, directory of layers or description at `path`.
     pub(crate) fn root(path: &Path) -> Result<Self, Error> {
-        let sized =
-            |drive: Drive| Ok(Drive { size: drive.layers()?.map_or(drive.size, |chain| chain.top.size), ..drive });
+        let sized = |drive: Drive| {
+            let size = drive.layers()?.map(|chain| chain.top.size).or(drive.remote()?.map(|remote| remote.size));
+            Ok(Drive { size: size.unwrap_or(drive.size), ..drive })
+        };
         let drive = Drive::of(ROOT, path, false).and_then(sized);
         drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
@@ -52,6 +56,18 @@ impl Drive {
     /// The layers that are listed for it now, if it consists of layers.
     pub(crate) fn layers(&self) -> io::Result<Option<Chain>> {
         self.path.is_dir().then(|| Chain::read(&self.path)).transpose()
+    }
+
+    /// Its description, if QEMU opens it with a client of its own. Users choose the paths of other disks than the root disk.
+    pub(crate) fn remote(&self) -> io::Result<Option<RemoteDisk>> {
+        if self.name == ROOT { RemoteDisk::read(&self.path) } else { Ok(None) }
+    }
+
+    /// The nodes of a remote disk.
+    pub(crate) fn remote_nodes(&self, remote: &RemoteDisk) -> [Value; 2] {
+        let mut node = remote.node.clone();
+        node["node-name"] = REMOTE_NODE.into();
+        [node, self.node_on(REMOTE_NODE.into())]
     }
 
     pub(crate) fn cache(&self) -> Cache {

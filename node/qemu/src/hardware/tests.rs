@@ -46,6 +46,7 @@ fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
     Setup {
         directory: Path::new("/s/qemu/1"),
         layers: None,
+        remote_root: None,
         version: Version(10, 0, 2),
         accelerator: Accelerator::Tcg,
         board: NEWEST,

@@ -11,7 +11,7 @@ use crate::change::{Change, Held};
 use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
 use crate::failover::Round;
-use crate::instance::{Instance, Intent, Live, LiveStage, Move, MovePlan, Placement};
+use crate::instance::{Instance, Intent, Live, LiveStage, Move, MovePlan, Placement, Restore};
 use crate::level::LEVEL_9;
 use crate::member::Health;
 use crate::target::Target;
@@ -117,7 +117,7 @@ fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: Nod
 /// work, or be the source of the copies.
 fn can_begin_with_copy(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome {
     let name = &found.name;
-    if !state.standbys_of(found.id).any(|keeper| keeper == to) {
+    if !state.successors_of(found).contains(&to) {
         return Err(Rejected::Stale(format!("member {to} keeps no copy of instance {name}")));
     }
     open_member(state, to)?;
@@ -162,7 +162,8 @@ fn complete(
         return Ok(());
     }
     let group = before.moving_group(&found);
-    for volume in &group.volumes {
+    // A shared volume loses nothing. Its job may have been done, so the new holder repeats it.
+    for volume in group.volumes.iter().filter(|volume| !before.is_shared_volume(volume.id)) {
         let mut epochs = state.abandoned_volumes.get(&volume.id).cloned().unwrap_or_default();
         abandon(&mut epochs, [volume.epoch]);
         state.abandoned_volumes.insert(volume.id, epochs);
@@ -179,13 +180,13 @@ fn abandon(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item = Epoch>) 
     }
 }
 
-/// Records that an instance continues from a standby copy, which has only these snapshots.
+/// Records that an instance continues from a standby copy, which has only these snapshots. A shared volume loses nothing.
 fn revert(
     state: &mut ClusterState,
     (found, on_its_way): (&Instance, &Move),
     snapshots: &BTreeSet<SnapshotId>,
 ) -> Outcome {
-    let id = found.id;
+    let (id, is_copy) = (found.id, !state.is_shared_volume(found.id));
     let mut instance = find(state, id)?;
     if found.starts_after_loss() {
         instance.run.intent = Intent::Running;
@@ -193,14 +194,26 @@ fn revert(
     // What was evacuated still belongs to its member, to which a restore brings it back.
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != on_its_way.to;
     instance.pending.evacuation = found.pending.evacuation.clone().filter(is_away);
-    // After a failed rebuild, the disk's epoch is older than the owner's.
-    abandon(&mut instance.pending.abandoned, found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
+    if is_copy {
+        // After a failed rebuild, the disk's epoch is older than the owner's.
+        abandon(&mut instance.pending.abandoned, found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
+    }
+    let repeated = found.pending_restore().filter(|_| !is_copy);
+    if let Some(restore) = repeated {
+        // The start is a request of its own, after the restore.
+        instance.pending.restore = Some(Restore { request: instance.run.request, ..restore });
+        instance.run.request += 1;
+    }
     drop(instance);
     remark(state, id)?;
-    // No copy is made meanwhile, so this one has the content from before.
-    super::restore::end(state, id, Some(LOST))?;
+    if repeated.is_none() {
+        // No copy is made meanwhile, so this one has the content from before.
+        super::restore::end(state, id, Some(LOST))?;
+    }
     super::refresh::end(state, id, Some(LOST))?;
-    super::snapshot_stage::forget_lost(state, id.into(), snapshots);
+    if is_copy {
+        super::snapshot_stage::forget_lost(state, id.into(), snapshots);
+    }
     Ok(())
 }
 

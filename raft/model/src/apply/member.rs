@@ -123,8 +123,16 @@ impl ClusterState {
     /// level 10.
     ///
     /// # Errors
-    /// Names an instance whose standby copy would be deleted with it.
+    /// Names an instance whose standby copy would be deleted with it, or whose shared volume would be forgotten.
     pub fn check_forced_removal(&self, id: NodeId) -> Result<(), Rejected> {
+        let shared = self.living_on(id).find(|instance| instance.made() && self.is_shared_volume(instance.id));
+        if let Some((instance, Member { name, .. })) = shared.zip(self.members.get(&id)) {
+            return Err(Rejected::Taken(format!(
+                "instance {} is in a shared pool, and would be forgotten: once {name} is off and shown as offline, run \
+                 `basalt cluster fence {name}` first; or delete the instance",
+                instance.name
+            )));
+        }
         let copied = self.living_on(id).find(|instance| self.standbys.contains_key(&instance.id));
         match copied.zip(self.members.get(&id)) {
             Some((instance, Member { name, .. })) if !self.failover.fenced.contains_key(&id) => {
@@ -209,7 +217,8 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
             first.name
         )));
     }
-    let volumes: Vec<_> = state.volumes.values().filter(|volume| volume.owner == id).cloned().collect();
+    let volumes = state.volumes.values().filter(|volume| volume.owner == id).cloned();
+    let (shared, volumes): (Vec<_>, Vec<_>) = volumes.partition(|volume| state.is_shared_pool(&volume.pool));
     if let (false, Some(first)) = (force, volumes.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} storage volume(s), among them {}: move or delete them, or use force to forget them",
@@ -227,6 +236,11 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     }
     for volume in volumes {
         super::volume::remove(state, volume.id);
+    }
+    // Any member can hold them, and the leader hands them on if this one is offline.
+    let heir = state.members.keys().copied().find(|other| *other != id);
+    for (volume, heir) in shared.iter().filter_map(|volume| Some((volume, heir?))) {
+        super::volume::shared::change_holder(state, volume, heir);
     }
     lose(state, kept);
     super::relocate::abort_all(state, id, "the member that it was on its way to was removed");

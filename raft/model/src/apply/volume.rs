@@ -5,6 +5,7 @@ mod copy;
 
 mod job;
 mod report;
+pub(super) mod shared;
 mod snapshot;
 mod user;
 
@@ -38,12 +39,14 @@ impl Change for VolumeCommand {
             VolumeCommand::DeleteSnapshot { id, .. } if state.snapshot_tombstones.contains_key(id) => Ok(()),
             VolumeCommand::DeleteSnapshot { volume, id } => super::snapshot_stage::delete(state, (*volume, *id)),
             VolumeCommand::Report { id, epoch, report } => report::accept(state, *id, *epoch, report),
+            VolumeCommand::Hand { id, epoch, to } => shared::hand(state, *id, *epoch, *to),
         }
     }
 
     fn feature_level(&self) -> u32 {
         match self {
             VolumeCommand::Create { volume, .. } => volume.origin.since(),
+            VolumeCommand::Hand { .. } => LEVEL_10,
             VolumeCommand::Update { .. }
             | VolumeCommand::Rename { .. }
             | VolumeCommand::Begin { .. }
@@ -72,6 +75,7 @@ impl Change for VolumeCommand {
             | VolumeCommand::Delete { .. }
             | VolumeCommand::UpdateSnapshot { .. }
             | VolumeCommand::DeleteSnapshot { .. }
+            | VolumeCommand::Hand { .. }
             | VolumeCommand::Report { .. } => Scope::Nothing,
         }
     }
@@ -111,6 +115,7 @@ impl Change for VolumeCommand {
 
         user::check(state, broken);
         attached_move::broken(state, broken);
+        shared::broken(state, broken);
     }
 }
 
@@ -175,7 +180,9 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
 }
 
 fn free_name(state: &ClusterState, volume: &CustomVolume) -> Outcome {
-    if state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
+    let CustomVolume { pool, project, name, .. } = volume;
+    let is_taken_anywhere = state.is_shared_pool(pool) && state.volumes_named(pool, project, name).next().is_some();
+    if is_taken_anywhere || state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
         Err(exists("storage volume", &volume.name))
     } else {
         Ok(())

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::instance::Config;
 use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{CustomVolume, Report, Work};
-use crate::{Epoch, Generation, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
+use crate::{Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
 
-/// Storage volumes and their snapshots. All of level 9.
+/// Storage volumes and their snapshots. Level 9, unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.
@@ -57,5 +57,11 @@ pub enum VolumeCommand {
         id: VolumeId,
         epoch: Epoch,
         report: Report,
+    },
+    /// Level 10: makes another member the holder of an unused shared volume that has this epoch.
+    Hand {
+        id: VolumeId,
+        epoch: Epoch,
+        to: NodeId,
     },
 }

@@ -433,5 +433,6 @@ fn volume_samples() -> Vec<String> {
         report(&format!(r#"{{"Taken":{{"snapshot":"{SNAP}","size":42}}}}"#)),
         report(&format!(r#"{{"NotTaken":{{"snapshot":"{SNAP}","reason":"r"}}}}"#)),
         report(&format!(r#"{{"Removed":"{SNAP}"}}"#)),
+        format!(r#"{{"Volume":{{"Hand":{{"id":"{ID}","epoch":3,"to":2}}}}}}"#),
     ]
 }

@@ -271,6 +271,7 @@ pub(super) fn label(command: &Command) -> (&'static str, &'static str) {
                 VolumeCommand::UpdateSnapshot { .. } => "UpdateSnapshot",
                 VolumeCommand::DeleteSnapshot { .. } => "DeleteSnapshot",
                 VolumeCommand::Report { .. } => "Report",
+                VolumeCommand::Hand { .. } => "Hand",
             },
         ),
     }
@@ -297,6 +298,6 @@ pub(super) const VARIANTS: [(&str, usize); 21] = [
     ("pool", 5),
     ("snapshot", 10),
     ("vault", 5),
-    ("volume", 9),
+    ("volume", 10),
     ("warning", 4),
 ];

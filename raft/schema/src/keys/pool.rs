@@ -14,6 +14,16 @@ table! {
     BTRFS_MOUNT_OPTIONS: OptionalKey<String> = "btrfs.mount_options", LINE, "user_subvol_rm_allowed",
         "Mount options for the file system of a btrfs pool, unless its source is a directory.", live,
         since(LEVEL_9);
+    CEPH_CLUSTER_NAME: Key<String> = "ceph.cluster_name", LINE, "ceph",
+        "Name of the Ceph cluster, whose configuration is `/etc/ceph/<name>.conf` on each member.", since(LEVEL_10);
+    CEPH_OSD_DATA_POOL_NAME: OptionalKey<String> = "ceph.osd.data_pool_name", LINE, "the OSD pool",
+        "Another OSD pool for the data of images.", since(LEVEL_10);
+    CEPH_OSD_PG_NUM: Key<u32> = "ceph.osd.pg_num", number(1, 65_536), "32",
+        "Number of placement groups, if the OSD pool has to be created.", since(LEVEL_10);
+    CEPH_OSD_POOL_NAME: OptionalKey<String> = "ceph.osd.pool_name", LINE, "source, or the name of the pool",
+        "Name of the OSD pool.", since(LEVEL_10);
+    CEPH_USER_NAME: Key<String> = "ceph.user.name", LINE, "admin",
+        "The Ceph user, without `client.`.", since(LEVEL_10);
     RSYNC_BWLIMIT: OptionalKey<u64> = "rsync.bwlimit", check::SIZE, "no limit",
         "Maximum bytes per second for each volume copied or moved to or from the pool, between members or pools. \
          A plain number is in KiB.",
@@ -21,7 +31,7 @@ table! {
     SIZE: OptionalKey<u64> = "size", check::SIZE, "a fifth of the free space",
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
     SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory managed by Basalt",
-        "Path, device or dataset that holds the pool; per member.", local, checked_since(LEVEL_9);
+        "Path, device or dataset that holds the pool; per member. For ceph, the OSD pool.", local, checked_since(LEVEL_9);
     VOLUME_BLOCK_TYPE: Key<&'static str> = "volume.block.type", one_of(&["raw", "qcow2"]), "raw",
         "Experimental, dir pools only: with qcow2, new root disks of QEMU VMs consist of layers, so that launches, \
          snapshots and copies share data.",
@@ -61,6 +71,15 @@ table! {
         "Name of the zpool; per member.", local, checked_since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }
+
+/// The keys of ceph pools alone. They cannot be changed.
+pub const CEPH: [&str; 5] = [
+    CEPH_CLUSTER_NAME.name(),
+    CEPH_OSD_DATA_POOL_NAME.name(),
+    CEPH_OSD_PG_NUM.name(),
+    CEPH_OSD_POOL_NAME.name(),
+    CEPH_USER_NAME.name(),
+];
 
 /// All defaults of storage volumes: each key of theirs, after this prefix.
 pub const VOLUME: Family = Family { entry: Entry::new("volume.*", check::Check::Text, "", "") };

@@ -107,7 +107,7 @@ pub(super) fn of_user(call: &HttpCall, volume: &CustomVolume, users: bool) -> wi
         description: volume.description.clone(),
         config: volume.config.clone(),
         used_by: if users { call.seen(call.view.volume_users(volume.id)) } else { Vec::new() },
-        location: render::member(&call.view, Some(volume.owner)),
+        location: render::member(&call.view, Some(volume.owner).filter(|_| !call.view.is_shared_pool(&volume.pool))),
         project: volume.project.to_string(),
         created_at: clock::text(volume.created_at),
     }

@@ -57,6 +57,10 @@ pub(super) async fn perform(
                 () = newer_request(&*ctx.cluster, wanted) => return Err(StepError::Overtaken),
             }
             downtime::stopped(&ctx.pools, instance, begun.elapsed());
+            // The host may be shut down next.
+            if let Err(why) = ctx.pools.flush(view, instance).await {
+                tracing::warn!(instance = %instance.name, %why, "cannot flush its shared volumes");
+            }
             Ok(())
         }
         HostStep::Pause => Ok(driver(ctx, instance)?.pause(wanted.id).await?),

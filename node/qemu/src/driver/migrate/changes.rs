@@ -41,8 +41,9 @@ pub(super) fn second(drive: &Drive) -> Drive {
 pub(super) enum Source {
     /// The raw disk, opened again.
     File(File),
-    /// The node of its top layer. Opening that file again would miss the metadata that QEMU has cached.
-    Layer(String),
+    /// The node of its top layer, or of its remote disk. Opening a layer again would miss the metadata that QEMU has
+    /// cached.
+    Node(String),
 }
 
 /// A disk of a VM that is copied.
@@ -95,7 +96,7 @@ impl Changes {
         };
         match source {
             Source::File(file) => qmp.add_disk(file, |filename| named(disk.node(filename))).await?,
-            Source::Layer(top) => {
+            Source::Node(top) => {
                 let mut node = named(disk.node_on(top.as_str().into()));
                 // The copy would otherwise forbid writes to the layer.
                 node["force-share"] = true.into();

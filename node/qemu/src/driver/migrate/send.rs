@@ -20,7 +20,7 @@ use super::slowdown::Slowdown;
 use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
 use crate::driver::layers::follow;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
-use crate::hardware::{guest_name, user};
+use crate::hardware::{REMOTE_NODE, guest_name, user};
 use crate::qmp::{
     BlockDirtyBitmapRemove, ChardevRemove, Cont, Getfd, Migrate, MigrateCancel, MigrateContinue,
     MigrateSetCapabilities, MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState,
@@ -73,11 +73,12 @@ impl QemuDriver {
             let first = first.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
             let (disk, _layers) = (changes::second(first), self.layer_locks.lock(id).await);
             let source = match first.layers().map_err(step(id, connect))? {
+                None if first.remote().map_err(step(id, connect))?.is_some() => Source::Node(REMOTE_NODE.to_owned()),
                 None => Source::File(disk.open().map_err(step(id, connect))?),
                 Some(chain) => {
                     let followed = async { follow(&mut self.qmp(id).await?, first, &chain).await };
                     followed.await.map_err(std::io::Error::other).map_err(step(id, connect))?;
-                    Source::Layer(chain.top.top_name())
+                    Source::Node(chain.top.top_name())
                 }
             };
             pumps.push(self.serve_disk(id, line).map_err(step(id, connect))?);

@@ -1,0 +1,46 @@
+//! Hands unused shared volumes from offline and evacuated members to others, so that requests for them are served.
+//! Volumes that instances use move with those.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::command::VolumeCommand;
+use basalt_model::member::Duty;
+use basalt_model::volume::{CustomVolume, Stage};
+use basalt_model::{Cluster, ClusterState, Command, NodeId, StateView};
+
+use crate::{Controller, Wake};
+
+const PERIOD: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub struct SharedVolumes {
+    pub cluster: Arc<dyn Cluster>,
+}
+
+#[async_trait]
+impl Controller for SharedVolumes {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        for command in view.volumes.values().filter_map(|volume| hand_over(view, volume)).collect::<Vec<_>>() {
+            if let Err(error) = self.cluster.propose(Command::Volume(command)).await {
+                tracing::debug!(%error, "cannot hand over a shared volume yet");
+            }
+        }
+        Wake::after(PERIOD)
+    }
+}
+
+fn hand_over(view: &ClusterState, volume: &CustomVolume) -> Option<VolumeCommand> {
+    let pool = view.pools.get(&volume.pool).filter(|pool| pool.kind.is_shared())?;
+    let serves = |node: NodeId| view.online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
+    // Content that is still arriving is sent to its present holder.
+    let is_filled = volume.stage == Stage::Pending && view.online(volume.owner);
+    if serves(volume.owner) || is_filled || view.user_on_holder(volume).is_some() {
+        return None;
+    }
+    let others = view.members.keys().copied().filter(|node| serves(*node) && pool.is_ready_on(*node));
+    // By the volume's id, so that they spread.
+    let to = others.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
+    Some(VolumeCommand::Hand { id: volume.id, epoch: volume.epoch, to })
+}

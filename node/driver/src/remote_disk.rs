@@ -1,0 +1,42 @@
+//! Root disks that QEMU opens with its own client for the storage.
+//!
+//! The pool must know each client before that can write, or it could not fence it later.
+
+use std::fmt::Debug;
+use std::io;
+use std::path::Path;
+
+use async_trait::async_trait;
+use basalt_model::VolumeId;
+use basalt_runtime::BoxError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The description that a pool attaches in place of the disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteDisk {
+    /// In bytes.
+    pub size: u64,
+    /// Options of QEMU's block node.
+    pub node: Value,
+}
+
+impl RemoteDisk {
+    /// Name of the file, which is outside of the volume's content.
+    pub const FILE: &str = "remote.json";
+
+    /// Reads the description of a root disk. `None` for any other disk.
+    pub fn read(disk: &Path) -> io::Result<Option<Self>> {
+        disk.ends_with(Self::FILE).then(|| Ok(serde_json::from_slice(&std::fs::read(disk)?)?)).transpose()
+    }
+}
+
+/// The pools that record the clients of their disks.
+#[async_trait]
+pub trait DiskClients: Send + Sync + Debug {
+    /// Fences what is left of earlier guests on this host. Returns the clients that have the disk open.
+    async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError>;
+
+    /// Records the client that has opened the disk since. After an error, that must not write.
+    async fn after_open(&self, volume: VolumeId, before: &[String]) -> Result<(), BoxError>;
+}

@@ -1,0 +1,109 @@
+//! Volumes in shared pools. Their owner is only a holder: a change of it raises the epoch, and copies nothing.
+//!
+//! Every member can reach the data, so finding a volume gives no right to it. The driver asks for the [`Custody`] before it
+//! claims or destroys one.
+
+use super::{Content, CustomVolume, InstanceGroup, Record, Stage, Volume};
+use crate::instance::{Instance, LiveStage, Move};
+use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
+
+/// What a member may do with the data that a shared pool has of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Custody {
+    /// Claim it under this epoch, and use it.
+    Hold(Epoch),
+    /// Open it beside its holder, for a live migration to this epoch.
+    Join(Epoch),
+    /// Destroy what there is up to this epoch: the volume is being created, or has left the pool.
+    Discard(Epoch),
+    /// Destroy it: its user is deleting it.
+    Delete,
+    /// Only release it.
+    None,
+}
+
+impl ClusterState {
+    pub fn is_shared_pool(&self, name: &PoolName) -> bool {
+        self.pools.get(name).is_some_and(|pool| pool.kind.is_shared())
+    }
+
+    pub fn has_shared_pools(&self) -> bool {
+        self.pools.values().any(|pool| pool.kind.is_shared())
+    }
+
+    /// Whether a root or storage volume is in a shared pool.
+    pub fn is_shared_volume(&self, id: impl Into<VolumeId>) -> bool {
+        self.has_shared_pools() && self.pool_of(id.into()).is_some_and(|pool| self.is_shared_pool(&pool))
+    }
+
+    /// Whether a move leaves the root volume where it is, in a shared pool.
+    pub fn shares_root(&self, instance: &Instance, moving: &Move) -> bool {
+        self.is_shared_volume(instance.id) && self.planned_pool(moving) == self.pool_of(instance.id.into())
+    }
+
+    /// Whether any member could take over an instance with its group, because all their volumes are shared.
+    pub fn needs_no_copy(&self, instance: &Instance) -> bool {
+        self.is_shared_volume(instance.id) && self.group_of(instance).ids().all(|id| self.is_shared_volume(id))
+    }
+
+    /// Whether a group has both shared and local volumes. After a failover, these would not be from one moment.
+    pub(crate) fn is_mixed(&self, group: &InstanceGroup<'_>) -> bool {
+        let shared = group.ids().filter(|id| self.is_shared_volume(*id)).count();
+        shared > 0 && shared < group.ids().count()
+    }
+
+    /// Returns an instance that keeps a shared volume on its holder.
+    pub fn user_on_holder<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
+        self.instances_with(volume).find(|user| user.placement.concerns(volume.owner))
+    }
+
+    /// Returns what a member may do with the data of a volume in a shared pool.
+    pub fn custody(&self, node: NodeId, pool: &PoolName, id: VolumeId) -> Custody {
+        let Some(volume) = self.volume(id) else {
+            if self.leftovers.get(&InstanceId(id.0)) == Some(&(node, pool.clone())) {
+                return Custody::Delete;
+            }
+            return if self.may_remove(id, Epoch::default()) {
+                Custody::Discard(Epoch(u64::MAX))
+            } else {
+                Custody::None
+            };
+        };
+        let moving = volume.instance().or_else(|| self.moving_with(id)).and_then(|mover| mover.placement.moving());
+        // Attached volumes keep their pools.
+        let moving = moving.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
+        let arrives = moving.filter(|moving| moving.to == Some(node));
+        if volume.pool_name().as_ref() != Some(pool) {
+            return match (volume.record, moving) {
+                (Record::Root(instance), None) => Custody::Discard(instance.latest_epoch()),
+                (Record::Root(_), Some(_)) => arrives.map_or(Custody::None, |to| Custody::Discard(to.target_epoch)),
+                (Record::Custom(_), _) => Custody::None,
+            };
+        }
+        match (volume.owner().filter(|(holder, _)| *holder == node), arrives) {
+            (Some((_, epoch)), _) => of_holder(volume, epoch),
+            (None, Some(moving)) if volume.content() != Content::Files && keeps_memory(moving) => {
+                Custody::Join(moving.target_epoch)
+            }
+            (None, _) => Custody::None,
+        }
+    }
+
+    fn planned_pool(&self, moving: &Move) -> Option<PoolName> {
+        self.root_pool(&moving.plan.project, &moving.plan.spec)
+    }
+}
+
+fn of_holder(volume: Volume<'_>, epoch: Epoch) -> Custody {
+    let pending = volume.instance().map(|instance| &instance.pending);
+    match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {
+        (Stage::Deleting, _) => Custody::Delete,
+        (Stage::Ready, _) => Custody::Hold(pending.and_then(|pending| pending.kept_root).unwrap_or(epoch)),
+        (Stage::Pending | Stage::Failed { .. }, Some(former)) => Custody::Hold(former.epoch),
+        (Stage::Pending | Stage::Failed { .. }, None) => Custody::Discard(epoch),
+    }
+}
+
+fn keeps_memory(moving: &Move) -> bool {
+    matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Paused | LiveStage::Sent))
+}

@@ -1,0 +1,95 @@
+//! What this member knows of the volumes that it holds. Only the holder changes a manifest, so its record is the truth.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use basalt_model::{Epoch, InstanceId, VolumeId};
+use basalt_runtime::ignore_missing;
+use basalt_storage::confined::Tree;
+use basalt_storage::{FoundVolume, Owner};
+use serde::{Deserialize, Serialize};
+
+use crate::lock;
+use crate::manifest::{Archive, Manifest};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// Epoch of this member's keys in the register. After a failed rebuild, it is above the manifest's.
+    pub(crate) epoch: Epoch,
+    /// Number of the last commit that was attempted.
+    pub(crate) sequence: u64,
+    /// Whether that commit may have put another manifest into the register.
+    pub(crate) is_in_doubt: bool,
+    /// Whether the volume is only open for a live migration, and not claimed yet.
+    pub(crate) is_joined: bool,
+    /// `None` while the volume is being claimed, created or destroyed.
+    pub(crate) manifest: Option<Manifest>,
+    /// The archive that the directory of a disk was made from, or last saved as.
+    pub(crate) unpacked: Option<Archive>,
+    /// Digest of the names, sizes and times in that directory then.
+    pub(crate) digest: u64,
+}
+
+impl Record {
+    /// Returns the epoch that is stamped on the volume, if that is complete.
+    pub(crate) fn stamp(&self) -> Option<Epoch> {
+        self.manifest.as_ref().map(|manifest| if self.is_joined { self.epoch } else { manifest.epoch })
+    }
+
+    pub(crate) fn found(&self, id: VolumeId) -> FoundVolume {
+        let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.custom);
+        let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
+        let (epoch, complete) = (self.stamp().unwrap_or_default(), self.manifest.is_some());
+        FoundVolume { id, owner, epoch, bytes_used: None, complete }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Records {
+    directory: PathBuf,
+    all: Mutex<BTreeMap<VolumeId, Record>>,
+}
+
+impl Records {
+    /// Blocks.
+    pub(crate) fn read(directory: PathBuf) -> io::Result<Self> {
+        let mut all = BTreeMap::new();
+        let entries = match std::fs::read_dir(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            entries => Some(entries?),
+        };
+        for entry in entries.into_iter().flatten() {
+            let entry = entry?;
+            let id = entry.file_name().to_str().and_then(|name| name.strip_suffix(".json")?.parse().ok());
+            if let Some(id) = id {
+                all.insert(id, serde_json::from_slice(&std::fs::read(entry.path())?)?);
+            }
+        }
+        Ok(Records { directory, all: Mutex::new(all) })
+    }
+
+    pub(crate) fn get(&self, id: VolumeId) -> Option<Record> {
+        lock(&self.all).get(&id).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<VolumeId> {
+        lock(&self.all).keys().copied().collect()
+    }
+
+    /// Writes or removes a record, first on the disk. Blocks.
+    pub(crate) fn set(&self, id: VolumeId, record: Option<Record>) -> io::Result<()> {
+        let (directory, name) = (Tree::open(&self.directory)?, format!("{id}.json"));
+        match &record {
+            Some(record) => directory.replace(name, &serde_json::to_vec(record)?, 0o600)?,
+            None => ignore_missing(directory.remove(name))?,
+        }
+        let synced = std::fs::File::open(&self.directory).and_then(|directory| directory.sync_all());
+        match record {
+            Some(record) => lock(&self.all).insert(id, record),
+            None => lock(&self.all).remove(&id),
+        };
+        synced
+    }
+}

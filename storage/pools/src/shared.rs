@@ -1,0 +1,113 @@
+//! The shared pools of this host, and what their driver needs to know of the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use basalt_ceph::{CephPool, Custodian, Member};
+use basalt_driver::DiskClients;
+use basalt_model::pool::Pool;
+use basalt_model::volume::Custody;
+use basalt_model::{Cluster, NodeId, PoolName, VolumeId};
+use basalt_runtime::BoxError;
+use basalt_storage::{Error, StorageHost, Store, Volumes};
+
+/// The shared pools that are open.
+#[derive(Debug, Default)]
+pub(crate) struct SharedPools(Mutex<BTreeMap<PoolName, Arc<CephPool>>>);
+
+impl SharedPools {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<PoolName, Arc<CephPool>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn open(
+        &self,
+        host: &StorageHost,
+        cluster: &Arc<dyn Cluster>,
+        pool: &Pool,
+    ) -> Result<Store, Error> {
+        let open = self.all().get(&pool.name).cloned();
+        match open {
+            // A second object for the same pool would have other locks, while calls to the first may be under way.
+            Some(open) if open.has_config(&pool.name, &pool.config) => return Ok(Store::new(open)),
+            Some(open) if !open.list().await?.is_empty() => {
+                let why = "this member still has volumes of an earlier pool of that name: choose another name";
+                return Err(Error::invalid(format!("pool {}", pool.name), why));
+            }
+            Some(_) | None => {}
+        }
+        let opened = CephPool::open(host, &pool.name, &pool.config, member(cluster, pool)).await?;
+        self.all().insert(pool.name.clone(), Arc::clone(&opened));
+        Ok(Store::new(opened))
+    }
+
+    pub(crate) async fn remove(
+        &self,
+        host: &StorageHost,
+        cluster: &Arc<dyn Cluster>,
+        pool: &Pool,
+    ) -> Result<(), Error> {
+        basalt_ceph::remove(host, &pool.name, &pool.config, member(cluster, pool)).await?;
+        self.all().remove(&pool.name);
+        Ok(())
+    }
+
+    /// Returns the pools of which this host has the volume. During a move between them, there are two.
+    pub(crate) fn with(&self, id: VolumeId) -> Vec<Arc<CephPool>> {
+        self.all().values().filter(|pool| pool.has_volume(id)).cloned().collect()
+    }
+
+    /// Returns the pool in which a guest on this host has the volume.
+    fn of_guest(&self, id: VolumeId) -> Result<Arc<CephPool>, BoxError> {
+        let newest = self.with(id).into_iter().max_by_key(|pool| pool.epoch(id));
+        Ok(newest.ok_or("no shared pool has its volume on this member")?)
+    }
+}
+
+#[async_trait]
+impl DiskClients for SharedPools {
+    async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError> {
+        Ok(self.of_guest(volume)?.before_open(volume).await?)
+    }
+
+    async fn after_open(&self, volume: VolumeId, before: &[String]) -> Result<(), BoxError> {
+        Ok(self.of_guest(volume)?.after_open(volume, before).await?)
+    }
+}
+
+fn member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
+    let node = cluster.standing().me;
+    let custodian = Arc::new(State { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
+    Member { cluster: cluster.view().cluster_id, node, custodian, conf: std::env::var("CEPH_CONF").ok() }
+}
+
+/// Answers the driver from the replicated state.
+#[derive(Debug)]
+struct State {
+    cluster: Arc<dyn Cluster>,
+    node: NodeId,
+    pool: PoolName,
+}
+
+#[async_trait]
+impl Custodian for State {
+    fn custody(&self, id: VolumeId) -> Custody {
+        self.cluster.view().custody(self.node, &self.pool, id)
+    }
+
+    async fn confirm(&self, id: VolumeId) -> Result<Custody, Error> {
+        let busy = |error: String| Error::Busy { what: format!("volume {id}"), why: error };
+        let fresh = self.cluster.linearizable().await.map_err(|error| busy(error.to_string()))?;
+        Ok(fresh.custody(self.node, &self.pool, id))
+    }
+
+    fn can_release(&self, node: NodeId) -> bool {
+        let view = self.cluster.view();
+        view.online(node) && view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(node))
+    }
+
+    fn is_idle(&self, id: VolumeId) -> bool {
+        self.cluster.view().volume(id).is_none_or(|volume| volume.users().iter().all(|user| !user.may_run()))
+    }
+}
