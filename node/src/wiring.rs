@@ -78,8 +78,12 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         tracing::warn!(?names, "some tasks did not finish in time");
     }
     if host_stops {
+        let stop = async {
+            stop_guests(&drivers, &state).await;
+            basalt_shared::end_exports(&HostRunner, &config.state_dir).await;
+        };
         tokio::select! {
-            () = stop_guests(&drivers, &state) => {}
+            () = stop => {}
             () = ask_for_time() => {}
         }
     }
@@ -94,11 +98,17 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
     let _lock = state_dir::prepare(&config.state_dir)?;
     let drivers = engine::build(config, Arc::new(HostRunner), &Supervisor::new(Shutdown::new()))?.drivers;
-    if !any_guest_runs(&drivers).await {
-        return Ok(());
+    if any_guest_runs(&drivers).await {
+        let state = stored_state(config).await;
+        stop_guests(&drivers, &state).await;
     }
+    basalt_shared::end_exports(&HostRunner, &config.state_dir).await;
+    Ok(())
+}
+
+async fn stored_state(config: &Config) -> StateView {
     let (supervisor, registry) = (Supervisor::new(Shutdown::new()), prometheus::Registry::new());
-    let state = match RaftCluster::open(raft_options(config), &supervisor, &registry).await {
+    match RaftCluster::open(raft_options(config), &supervisor, &registry).await {
         Ok(raft) => {
             let state = raft.view();
             raft.shutdown().await;
@@ -109,9 +119,7 @@ pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
             tracing::warn!(%error, "cannot read the settings of the guests: stopping all at once");
             StateView::default()
         }
-    };
-    stop_guests(&drivers, &state).await;
-    Ok(())
+    }
 }
 
 /// Runs the process that kills guests when this member's lease ends: see [`mod@guard`].

@@ -1,6 +1,6 @@
 //! The host of the pools.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use basalt_layers::Engine;
@@ -23,6 +23,11 @@ pub struct StorageHost {
 impl StorageHost {
     /// The directory of a pool's volumes.
     pub fn pool_dir(&self, pool: &PoolName) -> PathBuf {
-        self.state_dir.join("storage-pools").join(pool.as_str())
+        Self::pools_dir(&self.state_dir).join(pool.as_str())
+    }
+
+    /// The directory that has those of all pools.
+    pub fn pools_dir(state_dir: &Path) -> PathBuf {
+        state_dir.join("storage-pools")
     }
 }

@@ -50,7 +50,7 @@ pub async fn open_pool(
         PoolKind::Dir => Ok(Store::new(Arc::new(dir::open(host, name, config).await?))),
         PoolKind::Zfs => zfs::open(host, name, config).await,
         PoolKind::Btrfs => btrfs::open(host, name, config).await,
-        PoolKind::Ceph => Err(not_local(kind)),
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
     }
 }
 
@@ -62,7 +62,7 @@ pub async fn update_pool(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph => Ok(()),
+        PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => Ok(()),
         PoolKind::Btrfs => btrfs::update(host, name, config).await,
     }
 }
@@ -76,7 +76,7 @@ pub async fn grow_pool(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir | PoolKind::Ceph => Err(loop_file::fixed(&format!("pool {name}"))),
+        PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => Err(loop_file::fixed(&format!("pool {name}"))),
         PoolKind::Zfs => zfs::grow(host, name, config).await,
         PoolKind::Btrfs => btrfs::grow(host, name, config).await,
     }
@@ -93,7 +93,7 @@ pub async fn remove_pool(
         PoolKind::Dir => dir::remove(host, name, config).await,
         PoolKind::Zfs => zfs::remove(host, name, config).await,
         PoolKind::Btrfs => btrfs::remove(host, name, config).await,
-        PoolKind::Ceph => Err(not_local(kind)),
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
     }
 }
 
@@ -109,7 +109,7 @@ pub async fn take_pool(
         PoolKind::Dir => dir::take(host, name, config).await,
         PoolKind::Zfs => zfs::take(host, name, config).await,
         PoolKind::Btrfs => btrfs::take(host, name, config).await,
-        PoolKind::Ceph => Err(not_local(kind)),
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
     }
 }
 

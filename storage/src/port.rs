@@ -48,7 +48,9 @@ impl Store {
 
     /// Whether the disk of a volume consists of layers, so that it can be copied and snapshotted while its guest runs.
     pub async fn has_layers(&self, id: VolumeId) -> bool {
-        matches!(self.volumes.open(id).await, Ok(Some(Attached::Device { disk, .. })) if disk.is_dir())
+        let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
+        // A link may lead to shared storage that hangs.
+        disk.symlink_metadata().is_ok_and(|found| found.is_dir())
     }
 
     /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.

@@ -47,6 +47,16 @@ fn plain_directories_conform_with_quotas_in_a_vm() {
     conforms("quotas::plain_directories_limit_files_by_projects").unwrap();
 }
 
+/// The tests of the driver `shared`, on the kernel's NFS client and server.
+#[test]
+#[ignore = "make deep"]
+fn shared_directories_conform_on_nfs_in_a_vm() {
+    require!(facility::emulation());
+    let (files, command) = (&[test_program("shared").unwrap(), script("nfs.sh")], "bash /job/nfs.sh");
+    let output = vm::run(&Job { name: "nfs", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    assert!(output.contains("6 passed") && !output.contains("skipped: "), "{output}");
+}
+
 /// VMs on KVM, with PCI and USB devices and NUMA nodes of their member.
 #[test]
 #[ignore = "make deep"]

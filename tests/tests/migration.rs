@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
 mod attached;
-mod ceph;
 mod container;
 mod counter;
 mod failover;
@@ -16,6 +15,7 @@ mod live;
 mod matrix;
 mod outcome;
 mod phase;
+mod shared;
 mod standby;
 mod subject;
 mod vm;

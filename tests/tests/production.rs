@@ -45,6 +45,12 @@ fn vms_and_microvms_on_zvols_migrate_live() {
 
 #[test]
 #[ignore = "make deep"]
+fn nfs_fences_former_holders() {
+    run("nfs.sh", None);
+}
+
+#[test]
+#[ignore = "make deep"]
 fn recovery_follows_a_reinstallation() {
     run("recover.sh", None);
 }

@@ -18,7 +18,7 @@ options:
   driver:
     description: Driver of the pool C(default).
     type: str
-    choices: [btrfs, ceph, dir, zfs]
+    choices: [btrfs, ceph, dir, shared, zfs]
     required: true
   pool_config:
     description: Keys of that pool.
@@ -73,7 +73,7 @@ def provide(module, agent):
 
 def main():
     spec = {
-        "driver": {"type": "str", "choices": ["btrfs", "ceph", "dir", "zfs"], "required": True},
+        "driver": {"type": "str", "choices": ["btrfs", "ceph", "dir", "shared", "zfs"], "required": True},
         "pool_config": {"type": "dict", "default": {}},
         "bridge_config": {"type": "dict", "default": {}},
         **api.SOCKET_SPEC,

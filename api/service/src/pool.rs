@@ -140,8 +140,8 @@ fn ignored(kind: PoolKind, config: &basalt_types::Map) -> Vec<String> {
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let name = PoolName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let kind = PoolKind::named(&body.driver).ok_or_else(|| match body.driver.as_str() {
-        "" => Error::invalid("driver", "is missing: btrfs, ceph, dir or zfs"),
-        other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir or zfs")),
+        "" => Error::invalid("driver", "is missing: btrfs, ceph, dir, shared or zfs"),
+        other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir, shared or zfs")),
     })?;
     let config = checked(&call, body.config, &basalt_types::Map::new())?;
     let warnings = ignored(kind, &config);

@@ -16,11 +16,13 @@ use basalt_driver::Error;
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Instance, Intent, StopMode};
 use basalt_model::level::LEVEL_9;
+use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
 
 use crate::context::{Agent, Context};
+use crate::lease::guard::Locked;
 use crate::lease::rules::Permission;
 use crate::state::Guarded;
 
@@ -57,13 +59,20 @@ fn is_bound(view: &ClusterState, instance: &Instance) -> bool {
     instance.is_guarded() || is_fenced || is_wanted(view, instance)
 }
 
+fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> Locked {
+    let instances = guests.iter().filter(|id| view.is_shared_volume(**id)).filter_map(|id| view.instances.get(id));
+    let volumes = instances.flat_map(|instance| view.group_of(instance).ids().collect::<Vec<_>>());
+    let volumes = volumes.filter_map(|id| Some((view.volume(id)?.pool()?, id)));
+    volumes.filter(|(pool, _)| pool.kind == PoolKind::Shared).map(|(pool, id)| (pool.name.clone(), id)).collect()
+}
+
 /// Gives orders to the guard, and wakes the guests' tasks whenever this member gets or loses its lease. Ends at shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
     let ctx = agent.migration();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut may_run, mut fault) = (false, None);
-    let (mut bound, mut seen) = (BTreeSet::<InstanceId>::new(), None);
+    let (mut bound, mut locked, mut seen) = (BTreeSet::<InstanceId>::new(), Locked::new(), None);
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
@@ -76,6 +85,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
         if seen != Some(view.version) {
             seen = Some(view.version);
             bound = view.assigned_to(ctx.me).filter(|i| is_bound(&view, i)).map(|i| i.id).collect();
+            locked = locked_volumes(&view, &bound);
         }
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
         if !bound.is_empty() && ctx.leases.killed_at().is_none() && !ctx.guard.is_alive() {
@@ -83,7 +93,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
         }
         // Before that, an old state may not show them yet.
         if let Some(killed_at) = ctx.leases.killed_at().filter(|_| has_begun || !bound.is_empty()) {
-            match ctx.guard.notify(killed_at, &bound).await {
+            match ctx.guard.notify(killed_at, &bound, &locked).await {
                 Ok(()) => {
                     ctx.guarded.set(bound.clone());
                     fault = None;

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use basalt_driver::host::process::Process;
 use basalt_driver::{Drivers, Error};
-use basalt_model::InstanceId;
 use basalt_model::instance::StopMode;
-use basalt_runtime::{CommandRunner, Invocation, host_info};
+use basalt_model::{InstanceId, PoolName, VolumeId};
+use basalt_runtime::{CommandRunner, HostRunner, Invocation, host_info};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -65,7 +65,12 @@ struct Order {
     /// How long the host is up when the guests are killed, in milliseconds.
     kill_at: u64,
     guests: BTreeSet<InstanceId>,
+    locked: Locked,
 }
+
+/// The guests' volumes in shared directories. The processes that export them outlive the guests, and their locks would
+/// prevent a failover.
+pub(crate) type Locked = BTreeSet<(PoolName, VolumeId)>;
 
 /// The agent's side.
 #[derive(Debug)]
@@ -90,9 +95,14 @@ impl Guard {
     ///
     /// # Errors
     /// There is no such process, and none can be started.
-    pub(crate) async fn notify(&self, kill_at: Duration, guests: &BTreeSet<InstanceId>) -> io::Result<()> {
+    pub(crate) async fn notify(
+        &self,
+        kill_at: Duration,
+        guests: &BTreeSet<InstanceId>,
+        locked: &Locked,
+    ) -> io::Result<()> {
         let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
-        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone() })?;
+        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone(), locked: locked.clone() })?;
         order.push(b'\n');
         let mut orders = self.orders.lock().await;
         if let Some(sender) = &mut *orders
@@ -176,11 +186,11 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     }
     io::stdout().write_all(READY.as_bytes())?;
     io::stdout().flush()?;
-    execute(order, orders, drivers).await
+    execute(order, orders, drivers, state_dir).await
 }
 
 /// Kills the guests of the last order when that says so, until there are none.
-async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers) -> io::Result<()> {
+async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_dir: &Path) -> io::Result<()> {
     let mut is_alone = false;
     // Since when which guests are killed, and when that is due again.
     let (mut over, mut due): (Option<(Instant, BTreeSet<InstanceId>)>, _) = (None, Instant::now());
@@ -219,6 +229,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers) -> io:
         }
         if due <= Instant::now() {
             kill(drivers, &order.guests).await;
+            unlock(state_dir, &order.locked).await;
             due = Instant::now() + (since.elapsed() / 10).clamp(PAUSE, PAUSE * 10);
         }
     }
@@ -234,6 +245,15 @@ async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>) {
             Ok(Ok(()) | Err(Error::NotFound { .. })) => {}
             Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
             Err(_) => tracing::error!(instance = %id, "killing the guest is taking too long; trying again"),
+        }
+    });
+    join_all(ends).await;
+}
+
+async fn unlock(state_dir: &Path, locked: &Locked) {
+    let ends = locked.iter().map(|(pool, id)| async move {
+        if let Err(error) = basalt_pools::end_export(&HostRunner, state_dir, pool, *id).await {
+            tracing::error!(volume = %id, %error, "cannot end the export of a shared volume; trying again");
         }
     });
     join_all(ends).await;

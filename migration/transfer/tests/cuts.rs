@@ -44,7 +44,7 @@ impl Member {
         };
         let store = match kind {
             PoolKind::Dir => open_pool(&host, &PoolName::new("plain").unwrap(), kind, &BTreeMap::new()).await.unwrap(),
-            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => {
+            PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph | PoolKind::Shared => {
                 Store::new(Arc::new(FakeStore::new(kind, dir.path().join("fake"))))
             }
         };

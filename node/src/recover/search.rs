@@ -1,20 +1,24 @@
 //! What this member's pools hold that the cluster does not know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use basalt_driver::{Drivers, State};
 use basalt_model::instance::Instance;
 use basalt_model::pool::PoolKind;
-use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
+use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::Pools;
 use basalt_pools::health::unknown;
 use basalt_runtime::spawn_blocking;
+use basalt_shared::SharedPool;
 use basalt_step::StepError;
 use basalt_storage::{FoundVolume, Store, left_pools, open_pool, take_pool};
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
+
+const NO_RECORD: &str = "it has no record";
 
 /// A pool that the cluster does not have on a member, or has elsewhere there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +43,7 @@ pub struct Finds {
 pub struct Find {
     pub pool: PoolName,
     pub id: VolumeId,
-    /// The epoch stamped on it.
+    /// The epoch stamped on it. A shared volume that no member holds is claimed under this one.
     pub epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
     /// How often its guest was started, if that runs: guests outlive their cluster, too.
@@ -96,6 +100,19 @@ impl Search {
         finds
     }
 
+    /// Adds the unknown volumes in shared pools to what this member has found, unless a member still holds them.
+    pub(super) async fn add_shared(&self, view: &ClusterState, finds: &mut BTreeMap<NodeId, Finds>) {
+        for (name, pool) in self.pools.shared() {
+            let held = finds.values().flat_map(|finds| &finds.volumes).filter(|find| find.pool == name);
+            let held = held.map(|find| (find.id, find.epoch)).collect();
+            let own = finds.entry(self.cluster.standing().me).or_default();
+            match unheld(view, (&name, &pool), &held).await {
+                Ok(found) => own.volumes.extend(found),
+                Err(why) => own.refusals.push(format!("storage pool {name}: {why}")),
+            }
+        }
+    }
+
     /// Returns the pools in the state directory that neither the cluster nor the operator names.
     async fn left(&self, view: &ClusterState, named: &[NewPool]) -> Vec<NewPool> {
         let state_dir = self.pools.host().state_dir.clone();
@@ -137,10 +154,10 @@ impl Search {
 
     async fn look(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> Find {
         let id = volume.id;
-        let reported = match read(store, id).await {
-            Ok(Some(record)) => Reported::Record(Box::new(record)),
-            Ok(None) => Reported::Nothing { why: "it has no record".into() },
-            Err(why) => Reported::Nothing { why: why.to_string() },
+        let reported = match store.volumes.open(id).await {
+            Ok(Some(attached)) => read(attached.volume(), id).await,
+            Ok(None) => Reported::Nothing { why: NO_RECORD.into() },
+            Err(error) => Reported::Nothing { why: StepError::from(error).to_string() },
         };
         let snapshots = store.snapshots.list(id).await.unwrap_or_else(|error| {
             tracing::warn!(volume = %id, %pool, %error, "its snapshots cannot be listed");
@@ -161,9 +178,33 @@ impl Search {
     }
 }
 
-async fn read(store: &Store, id: VolumeId) -> Result<Option<Record>, StepError> {
-    let Some(attached) = store.volumes.open(id).await? else { return Ok(None) };
-    let directory = attached.volume().to_owned();
+/// Returns the unknown volumes in a shared pool, except those that are `held` with their present stamps.
+async fn unheld(
+    view: &ClusterState,
+    (name, pool): (&PoolName, &SharedPool),
+    held: &BTreeSet<(VolumeId, Epoch)>,
+) -> Result<Vec<Find>, StepError> {
+    let mut found = Vec::new();
+    for id in pool.stored_ids().await?.into_iter().filter(|id| !view.may_remove(*id, Epoch::default())) {
+        let Some(stored) = pool.stored(id).await?.filter(|stored| !held.contains(&(id, stored.epoch))) else {
+            continue;
+        };
+        let reported = match stored.view {
+            Ok(view) => read(view.volume(), id).await,
+            Err(error) => Reported::Nothing { why: StepError::from(error).to_string() },
+        };
+        let (pool, epoch, snapshots) = (name.clone(), stored.next_epoch, stored.snapshots);
+        found.push(Find { pool, id, epoch, snapshots, running: None, reported });
+    }
+    Ok(found)
+}
+
+async fn read(volume: &Path, id: VolumeId) -> Reported {
+    let directory = volume.to_owned();
     let read = spawn_blocking("read record", move || Record::read(&directory, id)).await;
-    read.map_err(|lost| StepError::Host(lost.to_string()))?.map_err(|error| StepError::Host(error.to_string()))
+    match read.map_err(|lost| lost.to_string()).and_then(|read| read.map_err(|error| error.to_string())) {
+        Ok(Some(record)) => Reported::Record(Box::new(record)),
+        Ok(None) => Reported::Nothing { why: NO_RECORD.into() },
+        Err(why) => Reported::Nothing { why: StepError::Host(why).to_string() },
+    }
 }

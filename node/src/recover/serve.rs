@@ -147,7 +147,8 @@ impl Recovery {
             let named = named.get(&member.id).map(Vec::as_slice).unwrap_or_default();
             async move { (member.id, self.ask(state, member, named).await) }
         });
-        let finds: BTreeMap<NodeId, Finds> = join_all(searches).await.into_iter().collect();
+        let mut finds: BTreeMap<NodeId, Finds> = join_all(searches).await.into_iter().collect();
+        self.search.add_shared(&view, &mut finds).await;
         let plan = plan(&self.search.cluster.view(), &finds, wanted.start);
         // An empty result would suggest that the named pools are empty, and can be formatted.
         let is_unsearched = |node| finds.get(node).is_some_and(|finds: &Finds| !finds.refusals.is_empty());
@@ -162,6 +163,12 @@ impl Recovery {
         let name = PoolName::new(pool.name.as_str()).map_err(|error| invalid("name", error.to_string()))?;
         let kind = PoolKind::named(&pool.driver);
         let kind = kind.ok_or_else(|| invalid("driver", format!("there is no driver {:?}", pool.driver)))?;
+        if kind.is_shared() && !view.is_shared_pool(&name) {
+            return Err(invalid(
+                "driver",
+                format!("create the shared pool {name} first: it is then searched like all others"),
+            ));
+        }
         let mut config = pool.config.clone();
         config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_none_or(|entry| entry.local));
         if let Err(wrong) = keys::validate(keys::pool::TABLE, &config, view.feature_level) {

@@ -12,7 +12,6 @@ use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_microvm::MicroDriver;
 use basalt_migration::lease::guard;
 use basalt_model::instance;
-use basalt_model::pool::PoolKind;
 use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
 use basalt_pools::Pools;
@@ -164,8 +163,8 @@ fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) 
 /// logged.
 async fn storage(runner: &Arc<dyn CommandRunner>, engine: Engine) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let (local, ceph) = tokio::join!(basalt_storage::probe(&**runner), basalt_ceph::probe(&**runner));
-    for (kind, verdict) in local.into_iter().chain([(PoolKind::Ceph, ceph)]) {
+    let (local, shared) = tokio::join!(basalt_storage::probe(&**runner), basalt_shared::probe(&**runner));
+    for (kind, verdict) in local.into_iter().chain(shared) {
         match verdict {
             Ok(version) => {
                 found.insert(kind.as_str().to_owned(), version);

@@ -23,10 +23,12 @@ pub enum PoolKind {
     Btrfs,
     /// Level 10: RBD images in a Ceph cluster.
     Ceph,
+    /// Level 10: files in a directory that all members have mounted.
+    Shared,
 }
 
 impl PoolKind {
-    const ALL: [PoolKind; 4] = [PoolKind::Dir, PoolKind::Zfs, PoolKind::Btrfs, PoolKind::Ceph];
+    const ALL: [PoolKind; 5] = [PoolKind::Dir, PoolKind::Zfs, PoolKind::Btrfs, PoolKind::Ceph, PoolKind::Shared];
 
     /// Returns the kind with this API name.
     pub fn named(name: &str) -> Option<Self> {
@@ -40,13 +42,14 @@ impl PoolKind {
             PoolKind::Zfs => "zfs",
             PoolKind::Btrfs => "btrfs",
             PoolKind::Ceph => "ceph",
+            PoolKind::Shared => "shared",
         }
     }
 
     /// Whether a volume is copied within the pool at once, as it is at one moment, and shares its data with the copy.
     pub fn copies_at_once(self) -> bool {
         match self {
-            PoolKind::Dir => false,
+            PoolKind::Dir | PoolKind::Shared => false,
             PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => true,
         }
     }
@@ -55,7 +58,7 @@ impl PoolKind {
     pub fn is_shared(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => false,
-            PoolKind::Ceph => true,
+            PoolKind::Ceph | PoolKind::Shared => true,
         }
     }
 
@@ -67,7 +70,7 @@ impl PoolKind {
     /// Whether a pool on a file of its own can grow on a member whose driver has this version.
     pub fn can_grow(self, version: Option<&str>) -> bool {
         match self {
-            PoolKind::Dir | PoolKind::Ceph => false,
+            PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => false,
             PoolKind::Zfs => version.is_some_and(|version| !version.starts_with(ZFS_FUSE)),
             PoolKind::Btrfs => true,
         }
@@ -76,7 +79,7 @@ impl PoolKind {
     /// Whether LXD and Incus can read its file system's own streams of instances.
     pub fn has_common_streams(self) -> bool {
         match self {
-            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph => false,
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Ceph | PoolKind::Shared => false,
             PoolKind::Btrfs => true,
         }
     }
@@ -86,7 +89,7 @@ impl PoolKind {
         match self {
             PoolKind::Dir | PoolKind::Zfs => 1,
             PoolKind::Btrfs => LEVEL_9,
-            PoolKind::Ceph => LEVEL_10,
+            PoolKind::Ceph | PoolKind::Shared => LEVEL_10,
         }
     }
 }

@@ -81,8 +81,10 @@ impl ClusterState {
         ))
     }
 
-    /// Returns the pool of a volume if that takes no snapshots at one moment.
+    /// Returns the pool of a volume if that has standby copies, and takes no snapshots at one moment.
     pub(crate) fn dir_pool_of(&self, id: VolumeId) -> Option<PoolName> {
-        self.pool_of(id).filter(|name| self.pools.get(name).is_some_and(|pool| !pool.kind.copies_at_once()))
+        self.pool_of(id).filter(|name| {
+            self.pools.get(name).is_some_and(|pool| !pool.kind.copies_at_once() && !pool.kind.is_shared())
+        })
     }
 }

@@ -32,7 +32,7 @@ pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root:
     let has_layers = |pool: &Pool| match pool.kind {
         PoolKind::Dir => VOLUME_BLOCK_TYPE.of(&pool.config) == "qcow2",
         PoolKind::Zfs | PoolKind::Btrfs => false,
-        PoolKind::Ceph => true,
+        PoolKind::Ceph | PoolKind::Shared => true,
     };
     let layered = view.pools.get(&root.pool).is_some_and(has_layers)
         && instance.spec.kind == Kind::VirtualMachine

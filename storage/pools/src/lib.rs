@@ -35,6 +35,7 @@ use basalt_step::user_error::plain;
 use basalt_storage::{ErrorKind, StorageHost, Store};
 use tokio::sync::{OwnedMutexGuard, watch};
 
+pub use basalt_shared::end_export;
 use health::Health;
 use lock::Locks;
 pub use lock::{VolumeGuard, VolumeLock};
@@ -100,6 +101,11 @@ impl Pools {
         &self.host
     }
 
+    /// Returns the shared pools that are open.
+    pub fn shared(&self) -> BTreeMap<PoolName, Arc<basalt_shared::SharedPool>> {
+        self.shared.all().clone()
+    }
+
     /// Returns what records QEMU's clients of shared disks.
     pub fn disk_clients(&self) -> Arc<dyn DiskClients> {
         self.shared.clone()
@@ -107,11 +113,16 @@ impl Pools {
 
     /// Writes to shared pools what only this host has of an instance's volumes.
     pub async fn flush(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
-        let attached = state.volumes_of(instance).into_iter().map(|volume| volume.id);
-        for id in attached.chain([instance.id.into()]).collect::<Vec<_>>() {
-            for pool in self.shared.with(id) {
-                pool.flush(id).await?;
-            }
+        for (pool, id) in self.shared.of_instance(state, instance) {
+            pool.flush(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Opens those of an instance's shared volumes again that have failed, as after a lost lock or in a full pool.
+    pub async fn repair(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
+        for (pool, id) in self.shared.of_instance(state, instance) {
+            pool.repair(id).await?;
         }
         Ok(())
     }

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use basalt_ceph::{CephPool, Custodian, Member};
 use basalt_driver::DiskClients;
+use basalt_model::instance::Instance;
 use basalt_model::pool::Pool;
 use basalt_model::volume::Custody;
-use basalt_model::{Cluster, NodeId, PoolName, VolumeId};
+use basalt_model::{Cluster, ClusterState, NodeId, PoolName, VolumeId};
 use basalt_runtime::BoxError;
+use basalt_shared::{Custodian, Member, Settings, SharedPool};
 use basalt_storage::{Error, StorageHost, Store, Volumes};
 
 /// The shared pools that are open.
 #[derive(Debug, Default)]
-pub(crate) struct SharedPools(Mutex<BTreeMap<PoolName, Arc<CephPool>>>);
+pub(crate) struct SharedPools(Mutex<BTreeMap<PoolName, Arc<SharedPool>>>);
 
 impl SharedPools {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<PoolName, Arc<CephPool>>> {
+    pub(crate) fn all(&self) -> MutexGuard<'_, BTreeMap<PoolName, Arc<SharedPool>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -27,17 +28,19 @@ impl SharedPools {
         cluster: &Arc<dyn Cluster>,
         pool: &Pool,
     ) -> Result<Store, Error> {
+        let member = member(cluster, pool);
+        let settings = Settings::of(&pool.name, pool.kind, &pool.config, &member)?;
         let open = self.all().get(&pool.name).cloned();
         match open {
             // A second object for the same pool would have other locks, while calls to the first may be under way.
-            Some(open) if open.has_config(&pool.name, &pool.config) => return Ok(Store::new(open)),
+            Some(open) if *open.settings() == settings => return Ok(Store::new(open)),
             Some(open) if !open.list().await?.is_empty() => {
                 let why = "this member still has volumes of an earlier pool of that name: choose another name";
                 return Err(Error::invalid(format!("pool {}", pool.name), why));
             }
             Some(_) | None => {}
         }
-        let opened = CephPool::open(host, &pool.name, &pool.config, member(cluster, pool)).await?;
+        let opened = SharedPool::open(host, settings, member).await?;
         self.all().insert(pool.name.clone(), Arc::clone(&opened));
         Ok(Store::new(opened))
     }
@@ -48,18 +51,25 @@ impl SharedPools {
         cluster: &Arc<dyn Cluster>,
         pool: &Pool,
     ) -> Result<(), Error> {
-        basalt_ceph::remove(host, &pool.name, &pool.config, member(cluster, pool)).await?;
+        basalt_shared::remove(host, &Settings::of(&pool.name, pool.kind, &pool.config, &member(cluster, pool))?)
+            .await?;
         self.all().remove(&pool.name);
         Ok(())
     }
 
     /// Returns the pools of which this host has the volume. During a move between them, there are two.
-    pub(crate) fn with(&self, id: VolumeId) -> Vec<Arc<CephPool>> {
+    fn with(&self, id: VolumeId) -> Vec<Arc<SharedPool>> {
         self.all().values().filter(|pool| pool.has_volume(id)).cloned().collect()
     }
 
+    /// Returns the shared volumes of an instance that this host has.
+    pub(crate) fn of_instance(&self, state: &ClusterState, instance: &Instance) -> Vec<(Arc<SharedPool>, VolumeId)> {
+        let ids = state.volumes_of(instance).into_iter().map(|volume| volume.id).chain([instance.id.into()]);
+        ids.flat_map(|id| self.with(id).into_iter().map(move |pool| (pool, id))).collect()
+    }
+
     /// Returns the pool in which a guest on this host has the volume.
-    fn of_guest(&self, id: VolumeId) -> Result<Arc<CephPool>, BoxError> {
+    fn of_guest(&self, id: VolumeId) -> Result<Arc<SharedPool>, BoxError> {
         let newest = self.with(id).into_iter().max_by_key(|pool| pool.epoch(id));
         Ok(newest.ok_or("no shared pool has its volume on this member")?)
     }

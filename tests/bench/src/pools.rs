@@ -70,7 +70,9 @@ fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &
         let bare = format!("bare{round}");
         let theirs = match kind {
             PoolKind::Zfs => on_zfs(&zpool, &place, image.as_str(), &bare)?,
-            PoolKind::Btrfs | PoolKind::Dir | PoolKind::Ceph => on_btrfs(&place, image.as_str(), &bare)?,
+            PoolKind::Btrfs | PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => {
+                on_btrfs(&place, image.as_str(), &bare)?
+            }
         };
         for (step, (ours, theirs)) in ours.concat().into_iter().zip(theirs.concat()).enumerate() {
             steps[step].push(ours);

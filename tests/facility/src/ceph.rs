@@ -13,20 +13,12 @@ pub const RBD_USER: &str = "basalt";
 
 /// Why Ceph pools cannot be tested here; `None` if they can.
 pub fn missing() -> Option<String> {
-    let device = ["/dev/fuse", "/dev/loop-control"].into_iter().find(|device| !Path::new(device).exists());
-    let runs = |program: &&str| Command::new(program).arg("--version").output().is_ok();
-    let program = ["ceph-mon", "ceph-osd", "rbd", "qemu-storage-daemon"].into_iter().find(|program| !runs(program));
-    device
-        .map(|device| format!("there is no {device}"))
-        .or_else(|| program.map(|program| format!("{program} is not installed")))
-        .or_else(crate::missing_root)
+    crate::missing_exports().or_else(|| crate::missing_programs(&["ceph-mon", "ceph-osd", "rbd"]))
 }
 
 /// Like [`missing`], for a cluster with a manager daemon.
 pub fn missing_manager() -> Option<String> {
-    missing().or_else(|| {
-        Command::new("ceph-mgr").arg("--version").output().err().map(|_| "ceph-mgr is not installed".into())
-    })
+    missing().or_else(|| crate::missing_programs(&["ceph-mgr"]))
 }
 
 /// The cluster. It stops when this is dropped.

@@ -80,6 +80,19 @@ pub fn missing_root() -> Option<String> {
     (!is_root).then(|| "not root".to_owned())
 }
 
+/// Why this host cannot attach the volumes of shared pools; `None` if it can.
+pub fn missing_exports() -> Option<String> {
+    let missing = ["/dev/fuse", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
+    let missing = missing.map(|device| format!("there is no {device}"));
+    missing.or_else(|| missing_programs(&["qemu-storage-daemon", "qemu-img"])).or_else(missing_root)
+}
+
+fn missing_programs(programs: &[&str]) -> Option<String> {
+    let directories = ["/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
+    let is_missing = |name: &&&str| !directories.iter().any(|directory| directory.join(name).is_file());
+    programs.iter().find(is_missing).map(|program| format!("{program} is not installed"))
+}
+
 /// Why this host cannot have Btrfs pools in files; `None` if it can.
 pub fn missing_btrfs_pools() -> Option<String> {
     let missing = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
@@ -88,10 +101,7 @@ pub fn missing_btrfs_pools() -> Option<String> {
 
 /// Why the programs of Btrfs cannot be used; `None` if they can.
 pub fn missing_btrfs() -> Option<String> {
-    let directories = ["/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
-    let is_missing = |name: &&str| !directories.iter().any(|directory| directory.join(name).is_file());
-    let missing = ["btrfs", "mkfs.btrfs"].into_iter().find(is_missing)?;
-    Some(format!("{missing} is not installed (package btrfs-progs)"))
+    missing_programs(&["btrfs", "mkfs.btrfs"]).map(|why| format!("{why} (package btrfs-progs)"))
 }
 
 #[cfg(test)]

@@ -333,6 +333,13 @@ impl Node {
         if !self.storage.is_empty() {
             line.extend(["--storage-driver", &self.storage]);
         }
+        let source = self.dir.with_file_name("shared").display().to_string();
+        if self.storage == "shared" {
+            std::fs::create_dir_all(format!("{source}/basalt"))?;
+            // With this file, a local file system is accepted.
+            std::fs::write(format!("{source}/basalt/one-kernel"), "")?;
+            line.extend(["--storage-source", &source]);
+        }
         self.basalt(&line).map(drop)
     }
 

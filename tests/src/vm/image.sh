@@ -12,7 +12,7 @@ own=$(. /etc/os-release && echo "$VERSION_CODENAME")
 release=${2:-$own}
 packages=systemd-sysv,dbus,openssh-server,kmod,udev,procps,iproute2,acl,lvm2,xfsprogs,busybox-static,ca-certificates,rsync
 packages+=,apparmor,lxc,lxcfs,dnsmasq-base,nftables,netbase,btrfs-progs,squashfs-tools
-[ "$release" != "$own" ] || packages+=,zfsutils-linux,qemu-system-x86,qemu-utils,ovmf,lxd-agent,genisoimage,swtpm
+[ "$release" != "$own" ] || packages+=,zfsutils-linux,qemu-system-x86,qemu-utils,ovmf,lxd-agent,genisoimage,swtpm,nfs-kernel-server
 find_kernel="apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: *linux-image/linux-image/p'"
 key="$release $(eval "$find_kernel") $(cat "$here"/*.sh | sha256sum)"
 [ "$(cat key 2>/dev/null)" != "$key" ] || exit 0
@@ -71,6 +71,8 @@ install -D -m 600 login.pub machine/root/.ssh/authorized_keys
 echo 'UsePAM no' >machine/etc/ssh/sshd_config.d/fast.conf
 echo '/dev/vdb /job ext4 ro' >machine/etc/fstab
 systemctl --root machine --quiet enable systemd-networkd systemd-network-generator
+# Only the test that needs it starts it.
+[ "$release" != "$own" ] || systemctl --root machine --quiet disable nfs-server nfs-client.target nfs-blkmap rpcbind.{service,socket}
 cp "machine/boot/vmlinuz-$version" kernel
 rm -f root.ext4
 truncate -s 40G root.ext4

@@ -39,7 +39,7 @@ pub(crate) enum Command {
     /// Reads YAML from standard input if that is not a terminal.
     Create {
         name: String,
-        /// btrfs, dir or zfs
+        /// btrfs, ceph, dir, shared or zfs
         driver: String,
         #[arg(value_name = "KEY=VALUE")]
         pairs: Vec<String>,

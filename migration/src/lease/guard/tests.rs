@@ -108,7 +108,7 @@ async fn the_guard_of_an_earlier_agent_ends_if_nobody_takes_over() {
     let settings = Settings { state_dir: dir.path().to_owned(), cgroup_prefix: String::new(), engine: "fake".into() };
     let guard = Guard::new(settings, Arc::new(HostRunner));
     assert!(guard.is_alive());
-    guard.notify(Duration::MAX, &BTreeSet::new()).await.unwrap();
+    guard.notify(Duration::MAX, &BTreeSet::new(), &Locked::new()).await.unwrap();
     timeout(TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
     assert!(!guard.is_alive());
 }

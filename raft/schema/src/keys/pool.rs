@@ -31,7 +31,7 @@ table! {
     SIZE: OptionalKey<u64> = "size", check::SIZE, "a fifth of the free space",
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
     SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory managed by Basalt",
-        "Path, device or dataset that holds the pool; per member. For ceph, the OSD pool.", local, checked_since(LEVEL_9);
+        "Path, device or dataset that holds the pool; per member. For ceph, the OSD pool; for shared, a directory on NFS or CephFS.", local, checked_since(LEVEL_9);
     VOLUME_BLOCK_TYPE: Key<&'static str> = "volume.block.type", one_of(&["raw", "qcow2"]), "raw",
         "Experimental, dir pools only: with qcow2, new root disks of QEMU VMs consist of layers, so that launches, \
          snapshots and copies share data.",

@@ -16,8 +16,8 @@ use serde::Deserialize;
 /// Default name of the bridge.
 pub(crate) const BRIDGE: &str = "basaltbr0";
 pub(crate) const POOL: &str = "default";
-/// Storage drivers, the best first. `ceph` is only used on request, as every host has `dir`.
-pub(crate) const DRIVERS: [&str; 4] = ["zfs", "btrfs", "dir", "ceph"];
+/// Storage drivers, the best first. Shared storage is only used on request, as every host has `dir`.
+pub(crate) const DRIVERS: [&str; 5] = ["zfs", "btrfs", "dir", "ceph", "shared"];
 
 /// How this host becomes part of a cluster.
 #[derive(Debug, Clone, PartialEq)]

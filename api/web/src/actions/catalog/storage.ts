@@ -30,6 +30,8 @@ export const pools = {
           { value: "btrfs", label: "Btrfs" },
           { value: "zfs", label: "ZFS" },
           { value: "dir", label: "Directory" },
+          { value: "ceph", label: "Ceph RBD" },
+          { value: "shared", label: "Shared directory (NFS)" },
         ],
       },
       { name: "config", label: "Keys", entity: "storage" },

@@ -255,6 +255,7 @@ async fn start(
     let (ctx, begun) = (&agent.ctx, Instant::now());
     driver(ctx, instance)?;
     requirements::check(view, instance)?;
+    ctx.pools.repair(view, instance).await?;
     let spec = spec::build(agent, view, instance, wanted, Purpose::Start).await?;
     device::check_interfaces(ctx, view, instance, &spec)?;
     if !has_size(instance, wanted, found)

@@ -1,0 +1,159 @@
+//! Makes the volumes that this member holds usable on its host.
+
+use std::path::PathBuf;
+
+use basalt_driver::RemoteDisk;
+use basalt_model::VolumeId;
+use basalt_storage::confined::Tree;
+use basalt_storage::{Attached, Error, disk, idmap_mounts, make_directory};
+
+use crate::claim::Access;
+use crate::commit::Volume;
+use crate::export::{Export, Source};
+use crate::manifest::{Archive, Manifest, State};
+use crate::records::Record;
+use crate::{SharedPool, files};
+
+impl SharedPool {
+    pub(crate) fn export(&self, id: VolumeId) -> Export<'_> {
+        let path = |directory: &str| self.base.join(directory).join(id.to_string());
+        Export { backend: &*self.backend, directory: path("devices"), volume: path("volumes") }
+    }
+
+    /// Writes to the storage what only this host has of a volume that it holds.
+    pub async fn flush(&self, id: VolumeId) -> Result<(), Error> {
+        self.lock(id).await.flush().await
+    }
+
+    /// Replaces the export of a volume if that has failed for good, before a guest starts.
+    pub async fn repair(&self, id: VolumeId) -> Result<(), Error> {
+        let volume = self.lock(id).await;
+        let (export, is_writable) = (volume.export(), volume.manifest().is_ok_and(|manifest| manifest.is_writable()));
+        if !export.is_up() || !export.has_failed(is_writable).await {
+            return Ok(());
+        }
+        tracing::warn!(volume = %id, "opening a volume again after I/O errors");
+        drop(volume);
+        let volume = self.enter(id, Access::Open).await?;
+        volume.detach().await?;
+        volume.attach().await.map(drop)
+    }
+}
+
+impl Export<'_> {
+    /// Describes a mounted file system.
+    pub(crate) async fn attached_files(&self) -> Result<Attached, Error> {
+        let directory = self.volume.clone();
+        self.backend.blocking("attach volume", move || disk::attach(&directory, idmap_mounts(&directory)?)).await
+    }
+
+    /// Describes a disk whose small files are in place.
+    pub(crate) fn attached_disk(&self, disk: PathBuf, size: u64) -> Result<Attached, Error> {
+        let state = disk::state(&self.volume).map_err(|error| self.backend.failed("attach volume", error))?;
+        Ok(Attached::Device { disk, state, size })
+    }
+}
+
+impl Volume<'_> {
+    pub(crate) fn export(&self) -> Export<'_> {
+        self.pool.export(self.id)
+    }
+
+    pub(crate) async fn attach(&self) -> Result<Attached, Error> {
+        let (manifest, export) = (self.manifest()?, self.export());
+        self.pool.note_use(self.id);
+        if manifest.is_disk() {
+            self.unpack_files(&manifest.current).await?;
+        }
+        if manifest.remote {
+            return export.attached_disk(self.describe(&manifest.current).await?, manifest.current.size);
+        }
+        if !export.is_up() {
+            Box::pin(self.start_export(&manifest)).await?;
+        }
+        if manifest.is_disk() {
+            return export.attached_disk(export.device(), manifest.current.size);
+        }
+        if !export.is_mounted() {
+            export.mount(manifest.is_writable()).await?;
+        }
+        self.thaw().await;
+        export.attached_files().await
+    }
+
+    async fn start_export(&self, manifest: &Manifest) -> Result<(), Error> {
+        let (export, image) = (self.export(), &manifest.current.image);
+        // A crash may have left parts of an earlier one.
+        export.force_close().await?;
+        if manifest.is_writable() {
+            return self.export_recorded(image, &self.retire_clients().await?).await;
+        }
+        export.start(Source::ReadOnly(image, None)).await?;
+        export.publish()
+    }
+
+    /// Exports an image for writing. `before` are its present watchers.
+    pub(crate) async fn export_recorded(&self, image: &str, before: &[String]) -> Result<(), Error> {
+        self.export().start(Source::Writable(image)).await?;
+        self.record_clients(before).await?;
+        self.export().publish()
+    }
+
+    /// Closes a volume, unless it is in use. That is not known of a disk that QEMU opens itself.
+    pub(crate) async fn detach(&self) -> Result<(), Error> {
+        self.export().close().await?;
+        self.retire_clients().await.map(drop)
+    }
+
+    /// Writes the description for QEMU, and returns its path.
+    async fn describe(&self, state: &State) -> Result<PathBuf, Error> {
+        let remote = RemoteDisk { size: state.size, node: self.pool.backend.node(&state.image, None) };
+        let directory = self.export().directory;
+        let write = move || {
+            let path = directory.join(RemoteDisk::FILE);
+            if RemoteDisk::read(&path).ok().flatten().as_ref() != Some(&remote) {
+                make_directory(&directory, 0o700)?;
+                Tree::open(&directory)?.replace(RemoteDisk::FILE, &serde_json::to_vec(&remote)?, 0o600)?;
+            }
+            Ok(path)
+        };
+        self.blocking("describe disk", write).await
+    }
+
+    /// Gives a disk the small files of its state, unless it has those or later ones.
+    async fn unpack_files(&self, state: &State) -> Result<(), Error> {
+        let Some(archive) = state.files.as_ref().filter(|_| self.record().unpacked != state.files) else {
+            return Ok(());
+        };
+        let (bytes, directory) = (self.register().get(&archive.key()).await?, self.export().volume);
+        let digest = self.blocking("unpack files of disk", move || files::install(&bytes, &directory)).await?;
+        self.set_record(Some(Record { unpacked: state.files.clone(), digest, ..self.record() })).await
+    }
+
+    /// Returns the digest of the small files if they have changed since they were saved.
+    pub(crate) async fn unsaved_files(&self) -> Result<Option<u64>, Error> {
+        let (record, directory) = (self.record(), self.export().volume);
+        let saved = record.manifest.and_then(|manifest| manifest.current.files);
+        if record.is_joined || saved.is_none() || saved != record.unpacked {
+            return Ok(None);
+        }
+        let digest = self.blocking("inspect files of disk", move || files::digest(&directory)).await?;
+        Ok(Some(digest).filter(|digest| *digest != record.digest))
+    }
+
+    pub(crate) async fn save_files(&self) -> Result<(), Error> {
+        let Some(digest) = self.unsaved_files().await? else { return Ok(()) };
+        let (directory, archive) = (self.export().volume, Archive::new(self.record().epoch));
+        let bytes = self.blocking("pack files of disk", move || files::pack(&directory)).await?;
+        self.register().put(&archive.key(), &bytes).await?;
+        let (manifest, unpacked) = (self.manifest()?, Some(archive));
+        let manifest = Manifest { current: State { files: unpacked.clone(), ..manifest.current }, ..manifest };
+        self.commit_record(Record { manifest: Some(manifest), unpacked, digest, ..self.record() }).await
+    }
+
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        self.save_files().await?;
+        let export = self.export();
+        if export.is_up() { export.sync().await } else { Ok(()) }
+    }
+}

@@ -1,0 +1,123 @@
+//! What a kind of shared storage provides: registers, images with snapshots, and a fence.
+
+use std::fmt::Debug;
+use std::io;
+
+use async_trait::async_trait;
+use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
+use basalt_storage::{Error, Space};
+use serde_json::Value;
+
+use crate::ceph::Ceph;
+use crate::directory::Directory;
+use crate::link::Link;
+use crate::manifest::State;
+
+/// What stops the writers of a former holder.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Fence<'a> {
+    /// Their addresses are recorded, and the next holder has Ceph refuse them.
+    Blocklist(&'a Ceph),
+    /// They lock their file, and the next holder waits until they have ended or the file server has expired them.
+    Locks(&'a Directory),
+}
+
+/// The storage of one pool. A missing image or key is [`Error::NotFound`], except that removing it is a success.
+#[async_trait]
+pub(crate) trait Backend: Send + Sync + Debug {
+    fn link(&self) -> &Link;
+
+    fn fence(&self) -> Fence<'_>;
+
+    /// Returns QEMU's block node for an image or one of its snapshots, without its name.
+    fn node(&self, image: &str, snapshot: Option<&str>) -> Value;
+
+    /// Checks that the storage is this pool's. If it `is_new` to this member, it may be taken.
+    async fn prepare(&self, is_new: bool) -> Result<(), Error>;
+
+    /// Whether the storage has this pool's marker.
+    async fn is_marked(&self) -> Result<bool, Error>;
+
+    async fn remove_marker(&self) -> Result<(), Error>;
+
+    /// Returns the capacity. This is also the probe that finds out when the storage responds again.
+    async fn space(&self) -> Result<Space, Error>;
+
+    /// Returns the keys of a register, one a line, including all that any member has finished writing.
+    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error>;
+
+    async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error>;
+
+    /// Sets a key atomically and durably.
+    async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error>;
+
+    async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error>;
+
+    /// This also works in a full pool.
+    async fn remove_register(&self, register: &str) -> Result<(), Error>;
+
+    async fn images(&self) -> Result<Vec<String>, Error>;
+
+    /// Creates an image that reads as zeros.
+    async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
+
+    /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of its ancestors.
+    async fn clone_image(&self, from: (&State, &str), image: &str) -> Result<u32, Error>;
+
+    /// Only for an image that no manifest names as current.
+    async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error>;
+
+    /// Gives an image at least this size. It never shrinks, even if the caller is a former holder.
+    async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error>;
+
+    async fn image_size(&self, image: &str) -> Result<u64, Error>;
+
+    /// Returns the bytes that are allocated to an image.
+    async fn image_usage(&self, image: &str) -> Result<u64, Error>;
+
+    /// Whether a process on any host may write to an image.
+    async fn has_writer(&self, image: &str) -> Result<bool, Error>;
+
+    /// Removes an image with its snapshots.
+    async fn remove_image(&self, image: &str) -> Result<(), Error>;
+
+    /// Takes a snapshot, in place of one that an interrupted call has left.
+    async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error>;
+
+    async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error>;
+}
+
+impl dyn Backend + '_ {
+    /// Names the pool in errors.
+    pub(crate) fn place(&self) -> &str {
+        &self.link().place
+    }
+
+    pub(crate) fn runner(&self) -> &dyn CommandRunner {
+        &*self.link().runner
+    }
+
+    pub(crate) fn failed(&self, step: &str, error: io::Error) -> Error {
+        Error::io(self.place(), step, error)
+    }
+
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        step: &'static str,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        spawn_blocking(step, work).await?.map_err(|error| self.failed(step, error))
+    }
+
+    /// Runs a program that works on this host's exports and mounts.
+    pub(crate) async fn on_host(&self, step: &str, command: Invocation) -> Result<(), Error> {
+        self.runner().run(command).await.map(drop).map_err(|error| Error::exec(self.place(), step, error))
+    }
+}
+
+/// Says that the storage has another owner, and which command removes its marker.
+pub(crate) fn foreign(owner: &str, release: &str) -> String {
+    format!(
+        "belongs to {owner}: choose another source. Only if that cluster is lost, run `{release}`, and then `basalt recover`"
+    )
+}

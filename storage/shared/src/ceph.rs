@@ -1,0 +1,193 @@
+//! An OSD pool in a Ceph cluster. A register is the key-value map of a RADOS object, and an image is an RBD image.
+
+mod fence;
+mod osd_pool;
+mod programs;
+mod rbd;
+mod settings;
+
+use async_trait::async_trait;
+use basalt_model::PoolName;
+use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_storage::{Error, Space, StorageHost};
+use serde::Deserialize;
+use serde_json::Value;
+
+pub(crate) use settings::Settings;
+
+use crate::backend::{Backend, Fence};
+use crate::link::{LONG, Link, Outage};
+use crate::manifest::State;
+
+const OUTAGE: Outage = Outage { fault: "Ceph does not respond", advice: "check `ceph status` on this member" };
+/// An image with more ancestors is flattened: each one slows reads down.
+const MOST_ANCESTORS: u32 = 8;
+
+#[derive(Debug)]
+pub(crate) struct Ceph {
+    link: Link,
+    settings: Settings,
+    /// The text in the pool's marker.
+    owner: String,
+}
+
+impl Ceph {
+    pub(crate) fn new(host: &StorageHost, name: &PoolName, settings: Settings, owner: String) -> Self {
+        Ceph { link: Link::new(host, name, OUTAGE), settings, owner }
+    }
+}
+
+/// Returns the version of Ceph's programs, or why this host cannot use the driver.
+pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
+    let output = runner.run(Invocation::new("rbd").arg("--version")).await.map_err(|error| chain(&error))?;
+    let version = output.text().split_whitespace().nth(2).map(str::to_owned);
+    version.ok_or_else(|| "rbd does not print its version".to_owned())
+}
+
+#[async_trait]
+impl Backend for Ceph {
+    fn link(&self) -> &Link {
+        &self.link
+    }
+
+    fn fence(&self) -> Fence<'_> {
+        Fence::Blocklist(self)
+    }
+
+    fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
+        let mut node = self.settings.node(image);
+        if let Some(snapshot) = snapshot {
+            node["snapshot"] = snapshot.into();
+        }
+        node
+    }
+
+    async fn prepare(&self, is_new: bool) -> Result<(), Error> {
+        osd_pool::prepare(self, is_new).await
+    }
+
+    async fn is_marked(&self) -> Result<bool, Error> {
+        match osd_pool::marked(self).await {
+            Err(error) if programs::is_without_pool(&chain(&error)) => Ok(false),
+            found => Ok(found?.as_ref() == Some(&self.owner)),
+        }
+    }
+
+    async fn remove_marker(&self) -> Result<(), Error> {
+        self.run_if_exists("remove marker", self.rados(&["rm", osd_pool::MARKER])).await.map(drop)
+    }
+
+    async fn space(&self) -> Result<Space, Error> {
+        // The monitors alone would answer without any OSD.
+        osd_pool::marked(self).await?;
+        osd_pool::read_space(self).await
+    }
+
+    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error> {
+        Ok(self.run_if_exists("read register", self.rados(&["listomapkeys", register])).await?.unwrap_or_default())
+    }
+
+    async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error> {
+        self.run("read register", self.rados(&["getomapval", register, key, "/dev/stdout"])).await
+    }
+
+    async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error> {
+        self.run("write register", self.rados(&["setomapval", register, key]).stdin(value)).await.map(drop)
+    }
+
+    async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error> {
+        for key in keys {
+            self.run_if_exists("write register", self.rados(&["rmomapkey", register, key])).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_register(&self, register: &str) -> Result<(), Error> {
+        self.run_if_exists("remove register", self.rados(&["rm", "--force-full", register])).await.map(drop)
+    }
+
+    async fn images(&self) -> Result<Vec<String>, Error> {
+        let step = "list images";
+        self.link.parse(step, &self.run(step, self.rbd(&["ls", "--format=json"])).await?)
+    }
+
+    async fn create_image(&self, image: &str, size: u64) -> Result<(), Error> {
+        let command = self.rbd(&["create", image, &format!("--size={size}B")]);
+        self.run("create image", command.args(self.new_image_options())).await.map(drop)
+    }
+
+    async fn clone_image(&self, (parent, snapshot): (&State, &str), image: &str) -> Result<u32, Error> {
+        let (from, to) = (format!("{}@{snapshot}", parent.image), format!("{}/{image}", self.settings.osd_pool));
+        // With format 2, the snapshot and its image can be removed while they have clones.
+        let command = self.rbd(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
+        self.run("clone image", command.args(self.new_image_options())).await?;
+        if parent.depth < MOST_ANCESTORS {
+            return Ok(parent.depth + 1);
+        }
+        self.run("flatten image", self.rbd(&["flatten", image, "--no-progress"]).deadline(LONG)).await.map(|_| 0)
+    }
+
+    async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
+        let command = self.rbd(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
+        self.run("resize image", command.deadline(LONG)).await.map(drop)
+    }
+
+    async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
+        if self.image_size(image).await? >= size {
+            return Ok(());
+        }
+        let command = self.rbd(&["resize", image, &format!("--size={size}B"), "--no-progress"]);
+        self.run("grow image", command).await.map(drop)
+    }
+
+    async fn image_size(&self, image: &str) -> Result<u64, Error> {
+        #[derive(Deserialize)]
+        struct Info {
+            size: u64,
+        }
+        let step = "inspect image";
+        Ok(self.link.parse::<Info>(step, &self.run(step, self.rbd(&["info", image, "--format=json"])).await?)?.size)
+    }
+
+    /// Counts the objects that the image and its snapshots have written, without those of its parent.
+    async fn image_usage(&self, image: &str) -> Result<u64, Error> {
+        let step = "measure image";
+        let json = self.run(step, self.rbd(&["du", image, "--format=json"]).deadline(LONG)).await?;
+        Ok(self.link.parse::<rbd::Usage>(step, &json)?.total())
+    }
+
+    async fn has_writer(&self, image: &str) -> Result<bool, Error> {
+        Ok(!self.watchers(image).await?.is_empty())
+    }
+
+    /// An image with clones waits in Ceph's trash until the last of them is removed.
+    async fn remove_image(&self, image: &str) -> Result<(), Error> {
+        let purge = self.rbd(&["snap", "purge", image, "--no-progress"]);
+        self.run_if_exists("remove snapshots", purge.deadline(LONG)).await?;
+        let remove = self.rbd(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
+        let is_removed = self.run_if_exists("remove image", remove.deadline(LONG)).await?.is_some();
+        // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
+        if is_removed || !self.images().await?.iter().any(|found| found == image) {
+            return Ok(());
+        }
+        let source = format!("Ceph keeps {image}: if the OSD pool is full, raise its quota or add capacity").into();
+        Err(Error::Host { place: self.link.place.clone(), step: "remove image".into(), source })
+    }
+
+    async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
+        let step = "take snapshot";
+        let command = || self.rbd(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
+        match self.run(step, command()).await {
+            Err(error) if chain(&error).contains("(17) File exists") => {
+                self.remove_snapshot(image, snapshot).await?;
+                self.run(step, command()).await.map(drop)
+            }
+            taken => taken.map(drop),
+        }
+    }
+
+    async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
+        let command = self.rbd(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
+        self.run_if_exists("remove snapshot", command.deadline(LONG)).await.map(drop)
+    }
+}

@@ -1,0 +1,53 @@
+//! Ceph's blocklist, which is the only fence: a client that has lost its lock or its watch still writes when it wakes up.
+
+use basalt_storage::{Error, filesystem};
+
+use super::Ceph;
+
+const HOUR: i64 = 3600;
+const YEAR: i64 = 31_556_952;
+
+impl Ceph {
+    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the lock.
+    pub(crate) async fn fence_dead(&self, address: &str) -> Result<(), Error> {
+        self.blocklist(address, HOUR).await
+    }
+
+    /// Fences clients that may wake up at any time.
+    pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        for address in addresses {
+            self.blocklist(address, 10 * YEAR).await?;
+        }
+        let list = self.run("read blocklist", self.mon(&["osd", "blocklist", "ls"])).await?;
+        let (list, this_year) = (String::from_utf8_lossy(&list), 1970 + filesystem::now() / YEAR);
+        for address in addresses {
+            let until = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
+            match until.and_then(|year| year.parse::<i64>().ok()) {
+                Some(year) if year > this_year + 2 => {}
+                Some(_) => self.prolong(address).await?,
+                None => {
+                    let source = format!("{address} is not in the blocklist").into();
+                    return Err(Error::Host { place: self.link.place.clone(), step: "fence client".into(), source });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces a short entry: adding it again does not extend it.
+    async fn prolong(&self, address: &str) -> Result<(), Error> {
+        // `profile rbd` may only add entries.
+        if let Err(error) = self.run("replace blocklist entry", self.mon(&["osd", "blocklist", "rm", address])).await {
+            tracing::warn!(address, %error, "the blocklist entry of a former client expires soon");
+        }
+        self.blocklist(address, 10 * YEAR).await
+    }
+
+    async fn blocklist(&self, address: &str, seconds: i64) -> Result<(), Error> {
+        tracing::info!(place = self.link.place, address, seconds, "fencing a client");
+        self.run("fence client", self.mon(&["osd", "blocklist", "add", address, &seconds.to_string()])).await.map(drop)
+    }
+}

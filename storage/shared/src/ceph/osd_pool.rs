@@ -1,0 +1,95 @@
+//! The OSD pool: its creation, the marker that says whose it is, and its capacity.
+
+use basalt_runtime::chain;
+use basalt_storage::{Error, Space};
+use serde::Deserialize;
+
+use super::Ceph;
+use super::programs::is_without_pool;
+use crate::backend::{Backend, foreign};
+
+/// An object with a lock that never expires, and whose description names the owner. Only one party can take a lock.
+pub(super) const MARKER: &str = "basalt.pool";
+const LOCK: &str = "owner";
+
+/// Returns the text in the marker, if there is one.
+pub(super) async fn marked(ceph: &Ceph) -> Result<Option<String>, Error> {
+    #[derive(Deserialize)]
+    struct Info {
+        lockers: Vec<Locker>,
+    }
+    #[derive(Deserialize)]
+    struct Locker {
+        description: String,
+    }
+    let step = "read marker";
+    let Some(json) = ceph.probe(step, ceph.rados(&["lock", "info", MARKER, LOCK])).await? else { return Ok(None) };
+    Ok(ceph.link.parse::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
+}
+
+/// Checks that the OSD pool is the owner's. If it `is_new` to this member, it may be created.
+pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
+    let owner = ceph.owner.as_str();
+    let found = match marked(ceph).await {
+        Err(error) if is_new && is_without_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
+        found => found?,
+    };
+    let refused = |why: &str| Error::invalid(&ceph.link.place, format!("OSD pool {} {why}", ceph.settings.osd_pool));
+    let found = match found {
+        Some(found) => found,
+        None => {
+            if ceph.images().await?.iter().any(|image| image.starts_with("incus_") || image.starts_with("lxd_")) {
+                return Err(refused("belongs to Incus or LXD: choose another source"));
+            }
+            let taken = ceph.run("mark pool", ceph.rados(&["lock", "get", MARKER, LOCK, "--lock-description", owner]));
+            let taken = taken.await;
+            // Another member may have been first.
+            marked(ceph).await?.ok_or_else(|| taken.err().unwrap_or_else(|| refused("has lost its marker")))?
+        }
+    };
+    let release = format!("rados --pool {} rm {MARKER}", ceph.settings.osd_pool);
+    if found == owner { Ok(()) } else { Err(refused(&foreign(&found, &release))) }
+}
+
+async fn create(ceph: &Ceph) -> Result<(), Error> {
+    let (pool, groups) = (&ceph.settings.osd_pool, ceph.settings.placement_groups.to_string());
+    match ceph.run("create OSD pool", ceph.mon(&["osd", "pool", "create", pool, &groups])).await {
+        Err(error) if chain(&error).contains("EACCES") => {
+            let why = format!(
+                "OSD pool {pool} does not exist, and client.{} may not create it: run `ceph osd pool create {pool}` and \
+                 `rbd pool init {pool}`",
+                ceph.settings.user
+            );
+            return Err(Error::invalid(&ceph.link.place, why));
+        }
+        created => created?,
+    };
+    ceph.run("initialise OSD pool", ceph.rbd(&["pool", "init"])).await.map(drop)
+}
+
+pub(super) async fn read_space(ceph: &Ceph) -> Result<Space, Error> {
+    #[derive(Deserialize)]
+    struct Report {
+        pools: Vec<Pool>,
+    }
+    #[derive(Deserialize)]
+    struct Pool {
+        name: String,
+        stats: Stats,
+    }
+    #[derive(Deserialize)]
+    struct Stats {
+        stored: u64,
+        max_avail: u64,
+        quota_bytes: u64,
+    }
+    let step = "measure pool";
+    let report: Report = ceph.link.parse(step, &ceph.run(step, ceph.mon(&["df", "detail", "--format=json"])).await?)?;
+    let name = ceph.settings.data_pool.as_ref().unwrap_or(&ceph.settings.osd_pool);
+    let Some(Pool { stats, .. }) = report.pools.into_iter().find(|pool| pool.name == *name) else {
+        return Ok(Space { total: 0, used: 0 });
+    };
+    let total = stats.stored.saturating_add(stats.max_avail);
+    let total = if stats.quota_bytes > 0 { total.min(stats.quota_bytes) } else { total };
+    Ok(Space { total, used: stats.stored.min(total) })
+}

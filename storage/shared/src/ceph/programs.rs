@@ -1,0 +1,97 @@
+//! Runs `rbd`, `rados` and `ceph`. By themselves, they would wait for ever for a cluster that does not answer.
+
+use std::time::Duration;
+
+use basalt_runtime::{ExecError, Invocation};
+use basalt_storage::Error;
+
+use super::{Ceph, Settings};
+
+/// Seconds that a monitor or an OSD may take for one request.
+const TIMEOUT: u32 = 15;
+/// Limit for a call of a few requests. It may have to wait until a dead client's lock expires.
+const SHORT: Duration = Duration::from_secs(90);
+const ETIMEDOUT: i32 = 110;
+
+impl Ceph {
+    fn program(&self, program: &str) -> Invocation {
+        let timeouts = ["rados_osd_op_timeout", "rados_mon_op_timeout", "client_mount_timeout"];
+        Invocation::new(program)
+            .args(["--conf", &self.settings.conf, "--id", &self.settings.user])
+            .args(timeouts.map(|option| format!("--{option}={TIMEOUT}")))
+            .deadline(SHORT)
+    }
+
+    pub(super) fn rbd(&self, args: &[&str]) -> Invocation {
+        self.program("rbd").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
+    }
+
+    pub(super) fn rados(&self, args: &[&str]) -> Invocation {
+        self.program("rados").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
+    }
+
+    pub(super) fn mon(&self, args: &[&str]) -> Invocation {
+        self.program("ceph").args(args.iter().copied())
+    }
+
+    /// Runs a command, and returns its output.
+    pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<Vec<u8>, Error> {
+        let missing = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.place));
+        self.run_if_exists(step, command).await?.ok_or_else(missing)
+    }
+
+    /// Like `run`. `None` if the image, snapshot, object or key does not exist.
+    pub(super) async fn run_if_exists(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+        let _permit = self.link.admit(&command).await?;
+        self.probe(step, command).await
+    }
+
+    /// Like `run_if_exists`, even after a timeout. An answer lets other calls through again.
+    pub(super) async fn probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+        let output = match self.link.runner.run(command).await {
+            Ok(output) => Some(output.stdout),
+            Err(error) if is_timeout(&error) => return Err(self.link.note_timeout(step, &error)),
+            Err(error) if is_missing(error.stderr()) => None,
+            Err(error) => return Err(self.explained(step, error)),
+        };
+        self.link.note_answer();
+        Ok(output)
+    }
+
+    fn explained(&self, step: &str, error: ExecError) -> Error {
+        let (place, Settings { conf, user, .. }) = (self.link.place.clone(), &self.settings);
+        match error {
+            ExecError::NotFound { program } => {
+                Error::unsupported(place, format!("{program} is not installed: apt-get install ceph-common"))
+            }
+            error if is_refused(error.stderr()) => {
+                let step = format!("cannot connect to Ceph: check {conf} and the keyring of client.{user}");
+                Error::Host { place, step, source: error.stderr().trim().into() }
+            }
+            error if error.stderr().contains("still has watchers") => {
+                Error::Busy { what: format!("{place} ({step})"), why: "a client has the image open".into() }
+            }
+            error => Error::exec(place, step, error),
+        }
+    }
+}
+
+fn is_timeout(error: &ExecError) -> bool {
+    let stderr = error.stderr();
+    matches!(error, ExecError::Deadline { .. }) || error.exit_code() == Some(ETIMEDOUT) || stderr.contains("timed out")
+}
+
+/// Whether a program has not reached the cluster. Without its keyring, it also says that there is no such file.
+fn is_refused(stderr: &str) -> bool {
+    ["connect to", "connecting to", "config file", "mon config", "conf_read_file"].iter().any(|s| stderr.contains(s))
+}
+
+fn is_missing(stderr: &str) -> bool {
+    let is_absent = |line: &str| line.contains("(2) No such file or directory") || line.starts_with("No such key");
+    stderr.lines().next_back().is_some_and(is_absent) && !is_refused(stderr) && !is_without_pool(stderr)
+}
+
+/// Whether the OSD pool does not exist.
+pub(super) fn is_without_pool(stderr: &str) -> bool {
+    stderr.lines().any(|line| line.contains("error opening pool") && line.contains("(2) "))
+}

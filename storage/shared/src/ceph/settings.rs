@@ -1,0 +1,63 @@
+//! The keys of a pool, as Ceph's programs and QEMU need them.
+
+use std::collections::BTreeMap;
+
+use basalt_model::PoolName;
+use basalt_model::keys::pool::{
+    CEPH_CLUSTER_NAME, CEPH_OSD_DATA_POOL_NAME, CEPH_OSD_PG_NUM, CEPH_OSD_POOL_NAME, CEPH_USER_NAME, SOURCE,
+};
+use basalt_storage::Error;
+use serde_json::{Value, json};
+
+use crate::Member;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// Path of the configuration file, which leads to the keyring.
+    pub(crate) conf: String,
+    pub(crate) user: String,
+    pub(crate) osd_pool: String,
+    pub(crate) data_pool: Option<String>,
+    pub(crate) placement_groups: u32,
+}
+
+impl Settings {
+    pub(crate) fn of(name: &PoolName, config: &BTreeMap<String, String>, member: &Member) -> Result<Self, Error> {
+        let osd_pool = match (SOURCE.of(config), CEPH_OSD_POOL_NAME.of(config)) {
+            (Some(source), Some(named)) if source != named => {
+                return Err(Error::invalid(SOURCE.name(), format!("differs from {CEPH_OSD_POOL_NAME}: set only one")));
+            }
+            (Some(source), _) => checked(SOURCE.name(), source)?,
+            (None, named) => checked(CEPH_OSD_POOL_NAME.name(), named.unwrap_or_else(|| name.to_string()))?,
+        };
+        let cluster = checked(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
+        let conf = member.conf.clone().filter(|_| cluster == CEPH_CLUSTER_NAME.entry.default);
+        let data_pool = CEPH_OSD_DATA_POOL_NAME.of(config).map(|pool| checked(CEPH_OSD_DATA_POOL_NAME.name(), pool));
+        Ok(Settings {
+            conf: conf.unwrap_or_else(|| format!("/etc/ceph/{cluster}.conf")),
+            user: checked(CEPH_USER_NAME.name(), CEPH_USER_NAME.of(config))?,
+            osd_pool,
+            data_pool: data_pool.transpose()?,
+            placement_groups: CEPH_OSD_PG_NUM.of(config),
+        })
+    }
+
+    /// Returns QEMU's block node for an image, without its name.
+    pub(crate) fn node(&self, image: &str) -> Value {
+        json!({
+            "driver": "rbd", "pool": self.osd_pool, "image": image, "user": self.user, "conf": self.conf,
+            // Without the client's cache, a write is in Ceph once it is acknowledged.
+            "cache": { "direct": true }, "discard": "unmap",
+        })
+    }
+}
+
+/// Refuses a name that a program could take for an option, a path or a snapshot.
+fn checked(key: &str, name: String) -> Result<String, Error> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_plain) {
+        Ok(name)
+    } else {
+        Err(Error::invalid(key, format!("{name:?} must begin with a letter or digit, and have only these and - _ .")))
+    }
+}

@@ -1,0 +1,210 @@
+//! How this member gets a volume, and how it gives it up.
+//!
+//! ```text
+//!   former holder   its guest has ended --> release: flush, close, remove its keys
+//!   next holder     waits for that, if it can be expected --> claim: add its key, fence former writers, commit
+//!   live migration  the target joins: it only records its client, and claims after the guest has resumed
+//! ```
+//! Volumes are claimed when they are first used, so the agent treats them like local ones.
+
+use std::time::{Duration, Instant};
+
+use basalt_model::volume::Custody;
+use basalt_model::{Epoch, VolumeId};
+use basalt_runtime::Backoff;
+use basalt_storage::Error;
+
+use crate::SharedPool;
+use crate::backend::Fence;
+use crate::commit::Volume;
+use crate::manifest::Manifest;
+use crate::records::Record;
+use crate::register::{self, Entry, Key};
+
+/// How long a member that is online may take to flush and release a volume. Then it is fenced.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What a call does with a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// It reads the manifest.
+    Look,
+    /// It attaches the volume, for which joining is enough.
+    Open,
+    /// It may commit.
+    Change,
+}
+
+impl SharedPool {
+    /// Returns the epoch under which a volume has to be claimed first.
+    pub(crate) fn due_claim(&self, id: VolumeId, access: Access) -> Option<Epoch> {
+        let Custody::Hold(epoch) = self.member.custodian.custody(id) else { return None };
+        let record = self.records.get(id).unwrap_or_default();
+        let is_enough = record.stamp() >= Some(epoch) && !(record.is_joined && access == Access::Change);
+        (!is_enough).then_some(epoch)
+    }
+
+    /// Locks a volume, after claiming or joining it if that is due.
+    pub(crate) async fn enter(&self, id: VolumeId, access: Access) -> Result<Volume<'_>, Error> {
+        if let Some(epoch) = self.due_claim(id, access) {
+            self.await_release(id, epoch).await?;
+        }
+        let volume = self.lock(id).await;
+        match (self.due_claim(id, access), self.member.custodian.custody(id)) {
+            (Some(epoch), _) => Box::pin(volume.claim(epoch)).await?,
+            (None, Custody::Join(epoch)) if access == Access::Open && volume.record().stamp() < Some(epoch) => {
+                Box::pin(volume.join(epoch)).await?;
+            }
+            (None, _) => {}
+        }
+        if access == Access::Change && volume.record().is_joined {
+            return Err(Error::Busy { what: format!("volume {id}"), why: "another member still holds it".into() });
+        }
+        if access != Access::Look {
+            volume.resolve_doubt().await?;
+        }
+        Ok(volume)
+    }
+
+    /// Waits for former holders: fencing one loses what it has not flushed.
+    async fn await_release(&self, id: VolumeId, epoch: Epoch) -> Result<(), Error> {
+        let is_awaited = |key: &Key| match key.entry {
+            Entry::Holder(node) => {
+                key.epoch < epoch && node != self.member.node && self.member.custodian.can_release(node)
+            }
+            Entry::Manifest(_) | Entry::Client(..) | Entry::Files(_) => false,
+        };
+        let (begun, mut backoff) = (Instant::now(), Backoff::new(Duration::from_millis(100), Duration::from_secs(1)));
+        while self.register(id).keys().await?.iter().any(is_awaited) && begun.elapsed() < RELEASE_TIMEOUT {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        Ok(())
+    }
+}
+
+impl Volume<'_> {
+    /// Makes this member the holder of the data in the storage. Without any, it leaves no trace.
+    async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
+        let old = self.record();
+        let is_joined = old.is_joined && old.epoch == epoch;
+        if !is_joined && old.manifest.is_some() {
+            // Others may have changed the volume since this earlier stay, whose guest is about to be destroyed.
+            self.export().force_close().await?;
+            self.release().await?;
+        }
+        let keys = self.take(epoch).await?;
+        let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
+        // In a live migration, the source has stopped writing, and the lock is that of the guest here.
+        if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
+            directory.await_writers(&manifest.current.image).await?;
+        }
+        // The engine has brought its files along in a live migration.
+        let unpacked = manifest.current.files.clone().filter(|_| is_joined);
+        let manifest = Some(Manifest { epoch, ..manifest });
+        self.commit_record(Record { manifest, unpacked, digest: 0, is_joined: false, ..self.record() }).await
+    }
+
+    /// Supersedes and fences all earlier holders. Returns the keys that they have left.
+    pub(crate) async fn take(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
+        let (node, register) = (self.pool.member.node, self.register());
+        // First, so that the key is removed even if this member never gets further.
+        self.set_record(Some(Record { epoch, ..self.record() })).await?;
+        register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;
+        let keys = self.check_claim(epoch).await?;
+        let is_former = |key: &&Key| key.node().is_some_and(|of| key.epoch < epoch || key.epoch == epoch && of != node);
+        self.dismiss(keys.iter().filter(is_former).collect()).await?;
+        // The record may have been lost, with the state directory.
+        if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest(&keys)
+            && *sequence > self.record().sequence
+        {
+            self.set_record(Some(Record { sequence: *sequence, ..self.record() })).await?;
+        }
+        Ok(keys)
+    }
+
+    /// Fences the clients among the keys, and then removes the keys.
+    async fn dismiss(&self, keys: Vec<&Key>) -> Result<(), Error> {
+        let addresses: Vec<&str> = keys.iter().filter_map(|key| key.address()).collect();
+        self.fence_clients(&addresses).await?;
+        self.register().remove(keys).await
+    }
+
+    async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
+        match self.register().manifest(keys).await {
+            // Its holder has just committed another one.
+            Err(Error::NotFound { what }) => Err(Error::Busy { what, why: "its manifest has changed".into() }),
+            found => found,
+        }
+    }
+
+    async fn join(&self, epoch: Epoch) -> Result<(), Error> {
+        self.release().await?;
+        let manifest = self.read_manifest(&self.check_claim(epoch).await?).await?;
+        self.set_record(Some(Record { epoch, is_joined: true, manifest, ..Record::default() })).await
+    }
+
+    /// Gives up a volume, whose data stays in the storage. While a guest still writes to it, that is [`Error::Busy`].
+    pub(crate) async fn release(&self) -> Result<(), Error> {
+        let Some(record) = self.pool.records.get(self.id) else { return Ok(()) };
+        let is_superseded = register::claimed(&self.register().keys().await?) > record.epoch;
+        let is_holder = !is_superseded && !record.is_joined && record.manifest.is_some();
+        if is_holder {
+            self.resolve_doubt().await?;
+            self.flush().await?;
+            self.detach().await?;
+        }
+        self.export().force_close().await?;
+        // The next holder removes those of a superseded one, after it has fenced them.
+        let is_own = |key: &&Key| key.node() == Some(self.pool.member.node);
+        let is_done = |key: &&Key| key.address().is_none() || record.is_joined && !is_superseded;
+        let keys = self.register().keys().await?;
+        self.register().remove(keys.iter().filter(is_own).filter(is_done).collect()).await?;
+        self.forget().await
+    }
+
+    /// Destroys the volume if the cluster wants that, and otherwise releases it.
+    pub(crate) async fn destroy(&self) -> Result<(), Error> {
+        const ALL: Epoch = Epoch(u64::MAX);
+        let up_to = match self.pool.member.custodian.confirm(self.id).await? {
+            Custody::Delete => ALL,
+            Custody::Discard(epoch) => epoch,
+            Custody::None => return self.release().await,
+            Custody::Hold(_) | Custody::Join(_) => {
+                return Err(Error::Busy { what: format!("volume {}", self.id), why: "this member needs it".into() });
+            }
+        };
+        let keys = self.register().keys().await?;
+        if register::claimed(&keys) > up_to {
+            return self.release().await;
+        }
+        self.export().discard().await?;
+        // The register is not written before the images are removed, as the pool may be full.
+        let (ended, _) = self.fence_killed_clients().await.unwrap_or_else(|error| {
+            tracing::debug!(volume = %self.id, %error, "its clients are fenced like those of other members");
+            (Vec::new(), Vec::new())
+        });
+        self.set_record(Some(Record { manifest: None, ..self.record() })).await?;
+        let mut keys = self.register().keys().await?;
+        keys.retain(|key| key.epoch <= up_to);
+        // They would keep the images from being removed.
+        let clients: Vec<&str> = keys.iter().filter(|key| !ended.contains(key)).filter_map(Key::address).collect();
+        self.fence_clients(&clients).await?;
+        self.remove_images(up_to, |_| false).await?;
+        if up_to == ALL {
+            self.register().destroy().await?;
+        } else {
+            // Another member may be creating the volume again, under a later epoch.
+            self.register().remove(keys.iter().collect()).await?;
+        }
+        self.forget().await
+    }
+
+    /// Removes what this host has of a volume that is closed.
+    async fn forget(&self) -> Result<(), Error> {
+        // Without the manifest first: a directory that is half removed must not be saved.
+        self.set_record(Some(Record { manifest: None, unpacked: None, ..self.record() })).await?;
+        self.export().remove().await?;
+        crate::lock(&self.pool.activity).remove(&self.id);
+        self.set_record(None).await
+    }
+}

@@ -1,0 +1,82 @@
+//! Records the Ceph clients on this host that may write to a volume.
+//!
+//! A client chooses its own address, which is found by comparing the image's watchers before and after it has opened it.
+//! In a shared directory, nothing is recorded: opening the image takes its lock.
+
+use basalt_model::VolumeId;
+use basalt_storage::Error;
+
+use crate::SharedPool;
+use crate::backend::Fence;
+use crate::claim::Access;
+use crate::commit::Volume;
+use crate::register::{Entry, Key};
+
+impl SharedPool {
+    /// Prepares for QEMU to open a disk that no other process on this host has open. Returns the present clients.
+    pub async fn before_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
+        let volume = self.enter(id, Access::Open).await?;
+        // An interrupted resize may have left an export.
+        volume.export().force_close().await?;
+        volume.retire_clients().await
+    }
+
+    /// Records QEMU's client, which must not write before this has succeeded.
+    pub async fn after_open(&self, id: VolumeId, before: &[String]) -> Result<(), Error> {
+        self.lock(id).await.record_clients(before).await
+    }
+}
+
+impl Volume<'_> {
+    /// Fences recorded clients that may wake up at any time.
+    pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
+        match self.pool.backend.fence() {
+            Fence::Blocklist(ceph) => ceph.fence_clients(addresses).await,
+            Fence::Locks(_) => Ok(()),
+        }
+    }
+
+    /// Forgets the clients on this host, which have ended. Returns the image's watchers.
+    pub(crate) async fn retire_clients(&self) -> Result<Vec<String>, Error> {
+        let (own, watchers) = self.fence_killed_clients().await?;
+        self.register().remove(own.iter().collect()).await?;
+        Ok(watchers)
+    }
+
+    /// Fences those of this host's ended clients that were killed. Returns the keys of all, and the image's watchers.
+    pub(crate) async fn fence_killed_clients(&self) -> Result<(Vec<Key>, Vec<String>), Error> {
+        let record = self.record();
+        let Some(manifest) = &record.manifest else { return Ok((Vec::new(), Vec::new())) };
+        let keys = self.check_claim(record.epoch).await?;
+        let Fence::Blocklist(ceph) = self.pool.backend.fence() else { return Ok((Vec::new(), Vec::new())) };
+        let watchers = ceph.watchers(&manifest.current.image).await?;
+        let (own, others): (Vec<Key>, Vec<Key>) = keys
+            .into_iter()
+            .filter(|key| key.address().is_some())
+            .partition(|key| key.node() == Some(self.pool.member.node));
+        for address in own.iter().filter_map(Key::address) {
+            // If two members have opened the image at once, each has recorded both clients.
+            let is_foreign = others.iter().any(|key| key.address() == Some(address));
+            if !is_foreign && watchers.iter().any(|watcher| watcher == address) {
+                ceph.fence_dead(address).await?;
+            }
+        }
+        Ok((own, watchers))
+    }
+
+    /// Records the clients that have opened the image since `before`, and checks that no claim has missed them.
+    pub(crate) async fn record_clients(&self, before: &[String]) -> Result<(), Error> {
+        let (epoch, backend) = (self.record().epoch, &*self.pool.backend);
+        let Fence::Blocklist(ceph) = backend.fence() else { return self.check_claim(epoch).await.map(drop) };
+        let mut new = ceph.watchers(&self.manifest()?.current.image).await?;
+        new.retain(|watcher| !before.contains(watcher));
+        if new.is_empty() {
+            let source = "Ceph does not list it".into();
+            return Err(Error::Host { place: backend.place().into(), step: "record the new client".into(), source });
+        }
+        for address in new {
+            self.register().put(&Key { epoch, entry: Entry::Client(self.pool.member.node, address) }, b"").await?;
+        }
+        self.check_claim(epoch).await.map(drop)
+    }
+}

@@ -1,0 +1,134 @@
+//! A locked volume, and changes of its manifest.
+//!
+//! ```text
+//!   record: in doubt --> register: add the manifest --> list: has anybody claimed it? --> record: the new manifest
+//! ```
+//! A claim adds its key before it reads the manifest. So if the list shows no claim, every later holder gets this manifest
+//! or a newer one, and what it does not name can be removed, however long this member is suspended in between.
+
+use std::sync::Arc;
+
+use basalt_model::{Epoch, VolumeId};
+use basalt_storage::Error;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::SharedPool;
+use crate::manifest::{Manifest, image_epoch};
+use crate::records::Record;
+use crate::register::{self, Entry, Key, Register};
+
+/// A volume on which no other call of this process works.
+#[derive(Debug)]
+pub(crate) struct Volume<'a> {
+    pub(crate) pool: &'a SharedPool,
+    pub(crate) id: VolumeId,
+    guard: Arc<OwnedMutexGuard<()>>,
+}
+
+impl SharedPool {
+    pub(crate) async fn lock(&self, id: VolumeId) -> Volume<'_> {
+        Volume { pool: self, id, guard: Arc::new(self.locks.of(id).lock_owned().await) }
+    }
+
+    pub(crate) fn register(&self, id: VolumeId) -> Register<'_> {
+        Register { backend: &*self.backend, object: format!("vol.{id}") }
+    }
+}
+
+impl Volume<'_> {
+    pub(crate) fn register(&self) -> Register<'_> {
+        self.pool.register(self.id)
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        self.pool.records.get(self.id).unwrap_or_default()
+    }
+
+    pub(crate) fn manifest(&self) -> Result<Manifest, Error> {
+        self.record().manifest.ok_or_else(|| Error::not_found(format!("volume {}", self.id)))
+    }
+
+    /// Runs blocking work. If the call is cancelled, the volume stays locked until the work has ended.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        step: &'static str,
+        work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let guard = Arc::clone(&self.guard);
+        let locked = move || {
+            let _guard = guard;
+            work()
+        };
+        self.pool.backend.blocking(step, locked).await
+    }
+
+    pub(crate) async fn set_record(&self, record: Option<Record>) -> Result<(), Error> {
+        let (records, id) = (Arc::clone(&self.pool.records), self.id);
+        self.blocking("write record", move || records.set(id, record)).await
+    }
+
+    /// Lists the register, and fails if another member has claimed the volume above this epoch.
+    pub(crate) async fn check_claim(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
+        let keys = self.register().keys().await?;
+        match register::claimed(&keys) {
+            found if found > epoch => Err(Error::Epoch { id: self.id, found, wanted: epoch }),
+            _ => Ok(keys),
+        }
+    }
+
+    /// Replaces the manifest.
+    pub(crate) async fn commit(&self, manifest: Manifest) -> Result<(), Error> {
+        self.commit_record(Record { manifest: Some(manifest), ..self.record() }).await
+    }
+
+    /// Replaces the manifest by that of `new`, and the record by `new`. After an error, the old manifest still counts.
+    pub(crate) async fn commit_record(&self, new: Record) -> Result<(), Error> {
+        let (old, register) = (self.record(), self.register());
+        let (epoch, sequence) = (old.epoch.max(new.stamp().unwrap_or_default()), old.sequence + 1);
+        let json =
+            serde_json::to_vec(&new.manifest).map_err(|error| self.pool.backend.failed("commit", error.into()))?;
+        self.set_record(Some(Record { epoch, sequence, is_in_doubt: true, ..old })).await?;
+        let key = Key { epoch, entry: Entry::Manifest(sequence) };
+        register.put(&key, &json).await?;
+        let keys = self.check_claim(epoch).await?;
+        let states = new.manifest.iter().flat_map(Manifest::states);
+        let archives: Vec<Key> = states.filter_map(|state| Some(state.files.as_ref()?.key())).collect();
+        self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new })).await?;
+        let is_obsolete = |found: &&Key| found.node().is_none() && **found != key && !archives.contains(found);
+        if let Err(error) = register.remove(keys.iter().filter(is_obsolete).collect()).await {
+            tracing::debug!(volume = %self.id, %error, "obsolete keys stay until the next commit");
+        }
+        Ok(())
+    }
+
+    /// Undoes a commit that has failed but may have reached the storage. Otherwise the next holder could get another image than
+    /// the one that guests write to here.
+    pub(crate) async fn resolve_doubt(&self) -> Result<(), Error> {
+        let record = self.record();
+        if record.is_in_doubt && record.manifest.is_some() { self.commit_record(record).await } else { Ok(()) }
+    }
+
+    /// Removes the images that the manifest does not name. Call this only after a commit.
+    pub(crate) async fn collect_garbage(&self) {
+        let collected = async {
+            let manifest = self.manifest()?;
+            self.remove_images(self.record().epoch, |image| manifest.states().any(|state| state.image == image)).await
+        };
+        if let Err(error) = collected.await {
+            tracing::warn!(volume = %self.id, %error, "unused images stay until the volume is replaced or deleted");
+        }
+    }
+
+    /// Removes the images that were made up to an epoch, except those that stay or are being built.
+    pub(crate) async fn remove_images(&self, up_to: Epoch, stays: impl Fn(&str) -> bool) -> Result<(), Error> {
+        self.pool.sweep().await;
+        let object = self.register().object;
+        for image in self.pool.backend.images().await? {
+            let is_own = image_epoch(&object, &image).is_some_and(|epoch| epoch <= up_to);
+            if is_own && !stays(&image) && !self.pool.scratch.is_building(&image) {
+                self.pool.backend.remove_image(&image).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,222 @@
+//! A directory that all members have mounted.
+//!
+//! ```text
+//!   <source>/basalt/owner                        the marker
+//!                   registers/<register>/<key>
+//!                   images/<image>               a sparse raw file
+//!                   images/<image>@<snapshot>    a copy, which shares its blocks if the file server can clone files
+//! ```
+//! Only child processes access it: they can be killed when the server hangs, and a file that is open in the agent would
+//! block each new child when that closes it.
+
+mod locks;
+mod mount;
+mod scripts;
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use basalt_model::PoolName;
+use basalt_model::keys::pool::SOURCE;
+use basalt_runtime::{CommandRunner, Invocation, chain};
+use basalt_storage::{Error, Space, StorageHost};
+use serde_json::{Value, json};
+
+use crate::backend::{Backend, Fence, foreign};
+use crate::link::{LONG, Link, Outage};
+use crate::manifest::State;
+use crate::unique;
+
+const OUTAGE: Outage = Outage {
+    fault: "the file server does not respond",
+    advice: "check the server, and this member's connection to it",
+};
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    link: Link,
+    /// An absolute path.
+    source: String,
+    /// The text in the marker.
+    owner: String,
+}
+
+/// Returns the checked `source` of a pool.
+pub(crate) fn source(config: &BTreeMap<String, String>) -> Result<String, Error> {
+    let why = "must be the absolute path of a directory that all members have mounted from NFS or CephFS";
+    SOURCE.of(config).filter(|path| path.starts_with('/')).ok_or_else(|| Error::invalid(SOURCE.name(), why))
+}
+
+/// Returns the version of the driver, or why this host cannot use it.
+pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
+    runner.run(Invocation::new("qemu-storage-daemon").arg("--version")).await.map_err(|error| chain(&error))?;
+    Ok(env!("CARGO_PKG_VERSION").to_owned())
+}
+
+impl Directory {
+    pub(crate) fn new(host: &StorageHost, name: &PoolName, source: String, owner: String) -> Self {
+        Directory { link: Link::new(host, name, OUTAGE), source, owner }
+    }
+
+    fn root(&self) -> String {
+        format!("{}/basalt", self.source.trim_end_matches('/'))
+    }
+
+    /// Returns the command that copies a file to a new one, which a crash may leave incomplete.
+    fn copy(&self, from: &str, to: &str) -> Invocation {
+        let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
+        self.script(script, &[from, to]).deadline(LONG)
+    }
+
+    /// Returns the fields that `stat` prints in a format.
+    async fn inspect<const N: usize>(&self, image: &str, format: &str) -> Result<[u64; N], Error> {
+        // Opening a file discards the attributes that the NFS client has cached.
+        let (step, script) = ("inspect image", r#"head -c 0 "$1"; stat --format "$2" "$1""#);
+        self.numbers(step, &self.run(step, self.script(script, &[&file(image, None), format])).await?)
+    }
+
+    fn numbers<const N: usize>(&self, step: &str, output: &[u8]) -> Result<[u64; N], Error> {
+        let text = String::from_utf8_lossy(output);
+        let numbers: Vec<u64> = text.split_whitespace().map_while(|number| number.parse().ok()).collect();
+        let unexpected = |_| Error::io(&self.link.place, step, std::io::Error::other(format!("stat prints {text:?}")));
+        numbers.try_into().map_err(unexpected)
+    }
+}
+
+/// Returns the relative path of an image or of one of its snapshots.
+fn file(image: &str, snapshot: Option<&str>) -> String {
+    snapshot.map_or_else(|| format!("images/{image}"), |snapshot| format!("images/{image}@{snapshot}"))
+}
+
+#[async_trait]
+impl Backend for Directory {
+    fn link(&self) -> &Link {
+        &self.link
+    }
+
+    fn fence(&self) -> Fence<'_> {
+        Fence::Locks(self)
+    }
+
+    fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
+        json!({
+            "driver": "file", "filename": format!("{}/{}", self.root(), file(image, snapshot)), "locking": "on",
+            // In a live migration, two hosts have the file open.
+            "cache": { "direct": true }, "discard": "unmap",
+        })
+    }
+
+    async fn prepare(&self, is_new: bool) -> Result<(), Error> {
+        self.check_mount().await?;
+        let found = match self.marked().await? {
+            None if is_new => self.mark().await?,
+            found => found,
+        };
+        match found {
+            Some(found) if found == self.owner => Ok(()),
+            Some(found) => Err(self.refused(&foreign(&found, &format!("rm {}/owner", self.root())))),
+            None => Err(self.unmarked()),
+        }
+    }
+
+    async fn is_marked(&self) -> Result<bool, Error> {
+        Ok(self.marked().await?.as_ref() == Some(&self.owner))
+    }
+
+    async fn remove_marker(&self) -> Result<(), Error> {
+        self.run("remove marker", self.script("rm -f owner", &[])).await.map(drop)
+    }
+
+    async fn space(&self) -> Result<Space, Error> {
+        let step = "measure pool";
+        let output = self.probe(step, self.script("stat --file-system --format '%S %b %a' .", &[])).await?;
+        let [block, total, free] = self.numbers(step, &output.unwrap_or_default())?;
+        // Afterwards, as it may succeed without the server.
+        self.check_mount().await?;
+        Ok(Space { total: total.saturating_mul(block), used: total.saturating_sub(free).saturating_mul(block) })
+    }
+
+    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error> {
+        // The NFS client keeps a listing until the directory's time changes, which two changes in one tick leave the same.
+        let script = r#"touch --no-create "registers/$1" || :; ls "registers/$1""#;
+        Ok(self.run_if_exists("read register", self.script(script, &[register])).await?.unwrap_or_default())
+    }
+
+    async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error> {
+        self.run("read register", self.script(r#"cat "registers/$1/$2""#, &[register, key])).await
+    }
+
+    async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error> {
+        // Another member may remove the empty directory in between.
+        let script = r#"place() { mkdir -p "registers/$1" && mv -fT "$3" "registers/$1/$2"; }
+            dd of="$3" bs=1M conv=fsync status=none && { place "$@" || place "$@"; } || { rm -f "$3"; exit 1; }
+            sync "registers/$1" registers"#;
+        let command = self.script(script, &[register, key, &format!("registers/.{}", unique())]);
+        self.run("write register", command.stdin(value)).await.map(drop)
+    }
+
+    async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error> {
+        let script = r#"register=registers/$1; shift; for key; do rm -f "$register/$key"; done
+            rmdir "$register" 2>/dev/null || :"#;
+        self.run("write register", self.script(script, &[register]).args(keys)).await.map(drop)
+    }
+
+    async fn remove_register(&self, register: &str) -> Result<(), Error> {
+        self.run("remove register", self.script(r#"rm -rf "registers/$1""#, &[register])).await.map(drop)
+    }
+
+    async fn images(&self) -> Result<Vec<String>, Error> {
+        let listed = self.run("list images", self.script("ls images", &[])).await?;
+        Ok(String::from_utf8_lossy(&listed).lines().filter(|name| !name.contains('@')).map(str::to_owned).collect())
+    }
+
+    async fn create_image(&self, image: &str, size: u64) -> Result<(), Error> {
+        let script = r#"truncate --size "$2" "$1"; sync "$1" images"#;
+        self.run("create image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
+    }
+
+    async fn clone_image(&self, (from, snapshot): (&State, &str), image: &str) -> Result<u32, Error> {
+        self.run("copy image", self.copy(&file(&from.image, Some(snapshot)), &file(image, None))).await.map(|_| 0)
+    }
+
+    async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
+        let script = r#"truncate --no-create --size "$2" "$1"; sync "$1""#;
+        self.run("resize image", self.script(script, &[&file(image, None), &size.to_string()]).deadline(LONG))
+            .await
+            .map(drop)
+    }
+
+    async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
+        // `truncate` reads the size and then sets it, which shrinks the file if the host is suspended in between. NFS 4.1 has
+        // nothing else.
+        let script = r#"head -c 0 "$1"; fallocate --offset $(($2 - 1)) --length 1 "$1" || truncate --size ">$2" "$1"; sync "$1""#;
+        self.run("grow image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
+    }
+
+    async fn image_size(&self, image: &str) -> Result<u64, Error> {
+        self.inspect(image, "%s").await.map(|[size]| size)
+    }
+
+    async fn image_usage(&self, image: &str) -> Result<u64, Error> {
+        self.inspect(image, "%b %B").await.map(|[blocks, block]| blocks.saturating_mul(block))
+    }
+
+    async fn has_writer(&self, image: &str) -> Result<bool, Error> {
+        self.is_locked(image).await
+    }
+
+    async fn remove_image(&self, image: &str) -> Result<(), Error> {
+        // The image is last, as only that is listed.
+        let command = self.script(r#"rm -f "$1"@*; rm -f "$1""#, &[&file(image, None)]);
+        self.run_at_once("remove image", command.deadline(LONG)).await
+    }
+
+    async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
+        self.run_at_once("take snapshot", self.copy(&file(image, None), &file(image, Some(snapshot)))).await
+    }
+
+    async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
+        let command = self.script(r#"rm -f "$1""#, &[&file(image, Some(snapshot))]);
+        self.run_at_once("remove snapshot", command.deadline(LONG)).await
+    }
+}

@@ -1,0 +1,86 @@
+//! Refuses mounts on which locks are no fence, or members could see different files.
+
+use basalt_storage::Error;
+
+use super::Directory;
+use super::scripts::shell;
+
+const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
+/// Prints the file system's type and options, and then two facts. `cd` triggers an automount, which is listed last.
+const DESCRIBE: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
+    echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks"#;
+
+impl Directory {
+    pub(super) async fn check_mount(&self) -> Result<(), Error> {
+        let described = self.probe("inspect mount", shell(DESCRIBE, &[&self.source, RECOVER_LOST_LOCKS])).await?;
+        let described = described.ok_or_else(|| self.refused("does not exist: mount it on each member"))?;
+        objection(&String::from_utf8_lossy(&described)).map_or(Ok(()), |why| Err(self.refused(&why)))
+    }
+}
+
+/// Says what is wrong with the output of [`DESCRIBE`].
+fn objection(described: &str) -> Option<String> {
+    let mut words = described.split_whitespace();
+    let (kind, options) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let (options, facts): (Vec<&str>, Vec<&str>) = (options.split(',').collect(), words.collect());
+    if options.contains(&"ro") {
+        return Some("is mounted read-only".into());
+    }
+    match kind {
+        "nfs" | "nfs4" if facts.contains(&"recovers-locks") => Some(
+            "is on NFS, and lost locks would be taken again: unset the kernel parameter nfs.recover_lost_locks".into(),
+        ),
+        "nfs" | "nfs4" => {
+            let why = nfs_objection(&options)?;
+            Some(format!("is mounted {why}: mount it with vers=4.2,hard,lookupcache=none"))
+        }
+        "ceph" | "fuse.ceph-fuse" => None,
+        // For tests. On a file server, it would be unsafe: local locks ignore the grace period after its restart.
+        "ext4" | "xfs" | "btrfs" | "zfs" if facts.contains(&"one-kernel") => None,
+        _ => Some(format!("is on {kind}, not on NFS or CephFS: mount it on each member")),
+    }
+}
+
+fn nfs_objection(options: &[&str]) -> Option<String> {
+    let value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
+    let version = value("vers").unwrap_or_default();
+    if version.strip_prefix("4.").is_none_or(|minor| minor == "0") {
+        return Some(format!("with NFS {version}"));
+    }
+    let has_local_locks = |option: &str| option.starts_with("local_lock=") && option != "local_lock=none";
+    let is_unsafe = |option: &&&str| {
+        ["soft", "softerr", "softreval", "nolock", "nocto"].contains(option) || has_local_locks(option)
+    };
+    match options.iter().find(is_unsafe) {
+        Some(option) => Some(format!("with {option}")),
+        None => (value("lookupcache") != Some("none")).then(|| "without lookupcache=none".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::objection;
+
+    const SAFE: &str = "nfs4 rw,relatime,vers=4.2,rsize=524288,hard,proto=tcp,sec=sys,lookupcache=none,local_lock=none";
+
+    #[test]
+    fn only_mounts_with_reliable_locks_are_accepted() {
+        for accepted in [SAFE, &SAFE.replace("4.2", "4.1"), "ceph rw,name=basalt", "zfs rw\none-kernel\n"] {
+            assert_eq!(objection(accepted), None, "{accepted}");
+        }
+        for (described, why) in [
+            (SAFE.replace("4.2", "3"), "with NFS 3"),
+            (SAFE.replace("4.2", "4.0"), "with NFS 4.0"),
+            (SAFE.replace("hard", "soft"), "with soft"),
+            (SAFE.replace("hard", "hard,nocto"), "with nocto"),
+            (SAFE.replace("lock=none", "lock=posix"), "with local_lock=posix"),
+            (SAFE.replace("lookupcache=none,", ""), "without lookupcache=none"),
+            (SAFE.replace("rw,", "ro,"), "read-only"),
+            (format!("{SAFE}\none-kernel\nrecovers-locks\n"), "nfs.recover_lost_locks"),
+            ("ext4 rw".into(), "is on ext4, not on NFS"),
+            ("cifs rw\none-kernel".into(), "is on cifs, not on NFS"),
+        ] {
+            assert!(objection(&described).is_some_and(|found| found.contains(why)), "{described}");
+        }
+    }
+}

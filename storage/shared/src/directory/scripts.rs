@@ -1,0 +1,103 @@
+//! Runs shell scripts in the pool's directory, and keeps its marker.
+
+use std::io;
+use std::time::Duration;
+
+use basalt_runtime::{ExecError, Invocation};
+use basalt_storage::Error;
+
+use super::Directory;
+use crate::unique;
+
+/// Limit for a call of a few requests.
+pub(super) const SHORT: Duration = Duration::from_secs(30);
+/// Begins each script. Without it, a directory that is not mounted would look like a pool without volumes.
+const ENTER: &str = r#"cd "$1" && read -r owner <owner && [ "$owner" = "$2" ] || exit 70; shift 2"#;
+const NOT_ENTERED: i32 = 70;
+
+/// Returns a command that ends at its first failure. Paths and names are arguments, never a part of the script.
+pub(super) fn shell(script: &str, args: &[&str]) -> Invocation {
+    let command = Invocation::new("sh").args(["-ec", &format!("umask 077; {script}"), "sh"]);
+    command.args(args.iter().copied()).env("LC_ALL", "C").deadline(SHORT)
+}
+
+impl Directory {
+    /// Returns a command that runs in the pool's directory, if that has this pool's marker.
+    pub(super) fn script(&self, script: &str, args: &[&str]) -> Invocation {
+        shell(&format!("{ENTER}; {script}"), &[&self.root(), &self.owner]).args(args.iter().copied())
+    }
+
+    /// Runs a command, and returns its output.
+    pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<Vec<u8>, Error> {
+        self.run_if_exists(step, command).await?.ok_or_else(|| self.missing(step))
+    }
+
+    /// Runs a long command without waiting for others, because a guest is paused for it or it frees space.
+    pub(super) async fn run_at_once(&self, step: &str, command: Invocation) -> Result<(), Error> {
+        self.link.check_reachable()?;
+        self.probe(step, command).await?.map(drop).ok_or_else(|| self.missing(step))
+    }
+
+    fn missing(&self, step: &str) -> Error {
+        Error::not_found(format!("{}: {step}: a file in {}", self.link.place, self.root()))
+    }
+
+    /// Like `run`. `None` if a file does not exist.
+    pub(super) async fn run_if_exists(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+        let _permit = self.link.admit(&command).await?;
+        self.probe(step, command).await
+    }
+
+    /// Like `run_if_exists`, even after a timeout. An answer lets other calls through again.
+    pub(super) async fn probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+        let output = match self.link.runner.run(command).await {
+            Ok(output) => Some(output.stdout),
+            Err(error @ ExecError::Deadline { .. }) => return Err(self.link.note_timeout(step, &error)),
+            Err(error) if error.exit_code() == Some(NOT_ENTERED) => return Err(self.unmarked()),
+            Err(error) if error.stderr().trim_end().ends_with("No such file or directory") => None,
+            Err(error) => return Err(self.explained(step, error)),
+        };
+        self.link.note_answer();
+        Ok(output)
+    }
+
+    /// Leaves out the script, which would hide the reason.
+    fn explained(&self, step: &str, error: ExecError) -> Error {
+        let (place, said) = (&self.link.place, error.stderr().trim());
+        if said.is_empty() {
+            return Error::exec(place, step, error);
+        }
+        if said.ends_with("Permission denied") {
+            return self.refused(&format!("must be writable by root: export it with no_root_squash ({said})"));
+        }
+        let is_full = ["No space left on device", "Disk quota exceeded"].iter().any(|text| said.contains(text));
+        Error::io(
+            place,
+            step,
+            io::Error::new(if is_full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other }, said),
+        )
+    }
+
+    pub(super) fn refused(&self, why: &str) -> Error {
+        Error::invalid(&self.link.place, format!("{} {why}", self.source))
+    }
+
+    pub(super) fn unmarked(&self) -> Error {
+        let step = format!("cannot find this pool's marker {}/owner", self.root());
+        Error::Host { place: self.link.place.clone(), step, source: "check that the directory is mounted".into() }
+    }
+
+    /// Returns the text in the marker, if there is one.
+    pub(super) async fn marked(&self) -> Result<Option<String>, Error> {
+        let found = self.probe("read marker", shell(r#"cat "$1/owner""#, &[&self.root()])).await?;
+        Ok(found.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
+    }
+
+    /// Creates the marker, unless another member is first. Returns its text.
+    pub(super) async fn mark(&self) -> Result<Option<String>, Error> {
+        let script = r#"mkdir -p "$1/images" "$1/registers"; cd "$1"; printf '%s\n' "$2" >"$3"; sync "$3"
+            ln "$3" owner || [ -e owner ]; rm "$3"; sync . .."#;
+        self.run("mark pool", shell(script, &[&self.root(), &self.owner, &format!(".{}", unique())])).await?;
+        self.marked().await
+    }
+}

@@ -1,0 +1,274 @@
+//! A state under construction, in an image that no manifest names. Nobody else knows it, so its client is not recorded, and
+//! it can be changed in ways that are not crash-safe.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use basalt_model::{Epoch, SnapshotId};
+use basalt_runtime::{ignore_missing, spawn_blocking};
+use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, copy, disk, filesystem, make_directory};
+
+use crate::backend::Backend;
+use crate::export::{Export, Source};
+use crate::manifest::{Archive, Snapshot, State, image_name, snapshot_name};
+use crate::register::Register;
+use crate::scratch::Scratch;
+use crate::{SharedPool, files};
+
+/// The smallest ext4 with a journal.
+const LEAST_FILE_SYSTEM: u64 = 8 << 20;
+/// Names the origin of a volume that is made from other content, in errors.
+pub(crate) const ORIGIN: &str = "the volume's origin";
+
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(crate) scratch: Scratch,
+    /// The register and the epoch that name its images and archives.
+    object: String,
+    epoch: Epoch,
+    pub(crate) content: Content,
+    /// `None` until it has an image.
+    state: Option<State>,
+    /// Archives that are not in the register yet.
+    archives: Vec<(Archive, Vec<u8>)>,
+    /// Whether the small files of a disk are unpacked, and may have changed.
+    has_files: bool,
+}
+
+impl Draft {
+    pub(crate) fn new(pool: &SharedPool, (object, epoch): (String, Epoch), content: Content) -> Self {
+        let scratch = Scratch::new(pool);
+        Draft { scratch, object, epoch, content, state: None, archives: Vec::new(), has_files: false }
+    }
+
+    fn backend(&self) -> &dyn Backend {
+        &*self.scratch.pool.backend
+    }
+
+    pub(crate) fn export(&self) -> Export<'_> {
+        self.scratch.export()
+    }
+
+    pub(crate) fn size(&self) -> Option<u64> {
+        self.state.as_ref().map(|state| state.size)
+    }
+
+    fn state(&self) -> Result<State, Error> {
+        self.state.clone().ok_or_else(|| Error::not_found("the state of the new volume"))
+    }
+
+    /// Forgets the present state.
+    pub(crate) async fn reset(&mut self) -> Result<(), Error> {
+        self.export().close().await?;
+        self.export().remove().await?;
+        (self.state, self.has_files) = (None, false);
+        Ok(())
+    }
+
+    async fn new_image(&mut self) -> Result<String, Error> {
+        self.scratch.pool.check_space().await?;
+        let image = image_name(&self.object, self.epoch);
+        self.scratch.add_image(&image);
+        Ok(image)
+    }
+
+    /// Continues with an empty disk, which keeps the directory for its small files, or with an empty file system.
+    pub(crate) async fn create(&mut self, size: u64) -> Result<(), Error> {
+        let size = disk::rounded(size);
+        if self.content != Content::Block && size < LEAST_FILE_SYSTEM {
+            return Err(Error::invalid("size", "a file system on shared storage needs at least 8MiB"));
+        }
+        let image = self.new_image().await?;
+        self.backend().create_image(&image, size).await?;
+        self.state = Some(State { image, depth: 0, size, files: None });
+        if self.content == Content::Block {
+            self.has_files = true;
+            let directory = self.export().volume;
+            return self.backend().blocking("make directory", move || make_directory(&directory, 0o700)).await;
+        }
+        self.start().await?;
+        self.export().format().await?;
+        self.export().mount(true).await?;
+        let directory = self.export().volume;
+        let close = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
+        self.backend().blocking("create file system", close).await
+    }
+
+    /// Continues with a clone of a snapshot of `from`, whose archives are in `register`.
+    pub(crate) async fn clone_of(
+        &mut self,
+        register: &Register<'_>,
+        from: &State,
+        snapshot: &str,
+    ) -> Result<(), Error> {
+        self.reset().await?;
+        let image = self.new_image().await?;
+        let depth = self.backend().clone_image((from, snapshot), &image).await?;
+        let mut state = State { image, depth, size: from.size, files: None };
+        if let Some(archive) = &from.files {
+            state.files = Some(self.add_archive(register.get(&archive.key()).await?));
+        }
+        self.state = Some(state);
+        Ok(())
+    }
+
+    fn add_archive(&mut self, bytes: Vec<u8>) -> Archive {
+        let archive = Archive::new(self.epoch);
+        self.archives.push((archive.clone(), bytes));
+        archive
+    }
+
+    async fn start(&self) -> Result<(), Error> {
+        let export = self.export();
+        if export.is_up() {
+            return Ok(());
+        }
+        export.start(Source::Writable(&self.state()?.image)).await?;
+        export.publish()
+    }
+
+    pub(crate) async fn attach(&mut self) -> Result<Attached, Error> {
+        self.start().await?;
+        if self.content != Content::Block {
+            if !self.export().is_mounted() {
+                self.export().mount(true).await?;
+            }
+            return self.export().attached_files().await;
+        }
+        let state = self.state()?;
+        let packed = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
+        if let Some((_, bytes)) = packed.filter(|_| !self.has_files) {
+            let (bytes, directory) = (bytes.clone(), self.export().volume);
+            self.backend().blocking("unpack files of disk", move || files::unpack(&bytes, &directory)).await?;
+        }
+        self.has_files = true;
+        self.export().attached_disk(self.export().device(), state.size)
+    }
+
+    /// Continues with the disk that is a file in its directory.
+    pub(crate) async fn upload(&mut self) -> Result<(), Error> {
+        let directory = self.export().volume;
+        let size = disk::check(&directory, Content::Block, ORIGIN)?;
+        self.export().close().await?;
+        self.create(size).await?;
+        self.start().await?;
+        let (file, device) = (directory.join(disk::DISK), self.export().device());
+        let write = move || {
+            disk::copy_data(&File::open(&file)?, &File::options().write(true).open(device)?, size)?;
+            std::fs::remove_file(file)
+        };
+        self.backend().blocking("write disk", write).await
+    }
+
+    /// Continues with a file system of this size that has a copy of a directory.
+    pub(crate) async fn copy_of(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
+        self.create(size).await?;
+        let to = self.export().volume;
+        let copy = move || copy::volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
+        self.backend().blocking("copy files", copy).await.map_err(|error| match error.kind() {
+            ErrorKind::NoSpace => Error::invalid("size", format!("the files do not fit into {} MiB", size >> 20)),
+            ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
+                error
+            }
+        })
+    }
+
+    /// Changes the size of the image. What is beyond a smaller one is lost.
+    pub(crate) async fn set_size(&mut self, size: u64) -> Result<(), Error> {
+        let (state, size) = (self.state()?, disk::rounded(size));
+        if size != state.size {
+            self.flush_and_close().await?;
+            self.backend().set_image_size(&state.image, size).await?;
+            self.state = Some(State { size, ..state });
+        }
+        Ok(())
+    }
+
+    /// Gives a disk or a file system this size, and adapts its content.
+    pub(crate) async fn fit(&mut self, size: u64) -> Result<(), Error> {
+        let (found, size) = (self.state()?.size, disk::rounded(size));
+        if size < found {
+            return self.shrink(size).await;
+        }
+        if size == found {
+            return Ok(());
+        }
+        self.set_size(size).await?;
+        self.start().await?;
+        match self.content {
+            Content::Block => self.export().has_grown(size).await,
+            Content::Files | Content::Iso => self.export().grow_file_system().await,
+        }
+    }
+
+    /// Copies the files to a smaller file system. `resize2fs` could not shrink the journal and the inode tables.
+    async fn shrink(&mut self, size: u64) -> Result<(), Error> {
+        self.attach().await?;
+        let mut smaller = Draft::new(&self.scratch.pool, (self.object.clone(), self.epoch), self.content);
+        smaller.copy_of(self.export().volume, size).await?;
+        smaller.flush_and_close().await?;
+        self.reset().await?;
+        self.scratch.adopt_images(&mut smaller.scratch);
+        self.state = smaller.state;
+        Ok(())
+    }
+
+    /// Closing alone would not report a failed write.
+    async fn flush_and_close(&self) -> Result<(), Error> {
+        let export = self.export();
+        if export.is_up() {
+            export.sync().await?;
+        }
+        export.close().await
+    }
+
+    /// Closes the image, and returns the complete state.
+    pub(crate) async fn seal(&mut self) -> Result<State, Error> {
+        self.flush_and_close().await?;
+        if std::mem::take(&mut self.has_files) {
+            let directory = self.export().volume;
+            let bytes = self.backend().blocking("pack files of disk", move || files::pack(&directory)).await?;
+            let files = Some(self.add_archive(bytes));
+            self.state = Some(State { files, ..self.state()? });
+        }
+        self.state()
+    }
+
+    pub(crate) async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<Snapshot, Error> {
+        let (state, name) = (self.seal().await?, snapshot_name(id, self.epoch));
+        self.backend().take_snapshot(&state.image, &name).await?;
+        Ok(Snapshot { id, name, guid, begun: filesystem::now(), state })
+    }
+
+    /// Stores the archives of these states. From now on, a manifest may name its images.
+    pub(crate) async fn offer(&mut self, register: &Register<'_>, states: Vec<&State>) -> Result<(), Error> {
+        for (archive, bytes) in &self.archives {
+            if states.iter().any(|state| state.files.as_ref() == Some(archive)) {
+                register.put(&archive.key(), bytes).await?;
+            }
+        }
+        self.scratch.disown_images();
+        Ok(())
+    }
+}
+
+impl Export<'_> {
+    /// Moves the partition table at the end of a disk that has grown, unless a guest has the disk.
+    pub(crate) async fn has_grown(&self, size: u64) -> Result<(), Error> {
+        let device = self.device();
+        let extend = move || disk::has_grown(&File::options().read(true).write(true).open(device)?, size);
+        self.backend.blocking("grow disk", extend).await
+    }
+}
+
+/// Makes an empty local directory.
+pub(crate) async fn empty_directory(backend: &dyn Backend, directory: &Path) -> Result<(), Error> {
+    let directory = directory.to_owned();
+    let make = move || -> io::Result<()> {
+        ignore_missing(std::fs::remove_dir_all(&directory))?;
+        make_directory(&directory, 0o700)
+    };
+    spawn_blocking("make directory", make).await?.map_err(|error| backend.failed("make directory", error))
+}

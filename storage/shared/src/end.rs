@@ -1,0 +1,58 @@
+//! Ends exports without an open pool and without the cluster, after their guests have stopped.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_model::{PoolName, VolumeId};
+use basalt_runtime::{CommandRunner, Invocation};
+use basalt_storage::StorageHost;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::export::{daemons, is_mount, text};
+
+/// How long flushing, and then closing, may take when the lease has ended, and when the host shuts down.
+const AT_LEASE_END: Duration = Duration::from_secs(2);
+const AT_SHUTDOWN: Duration = Duration::from_secs(60);
+
+/// Ends the export of a volume, and with that its lock, so that another member can take over.
+pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &PoolName, id: VolumeId) -> io::Result<()> {
+    end(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, AT_LEASE_END).await
+}
+
+/// Ends the exports of all volumes. Later in the host's shutdown, there is no network to flush them through.
+pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
+    let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut ends = Vec::new();
+    for pool in entries(&StorageHost::pools_dir(state_dir)) {
+        let ids = entries(&pool.path().join("devices")).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        ends.extend(ids.map(|id| (pool.path(), id)));
+    }
+    for ended in join_all(ends.iter().map(|(pool, id)| end(runner, pool, *id, AT_SHUTDOWN))).await {
+        if let Err(error) = ended {
+            tracing::warn!(%error, "cannot close a shared volume");
+        }
+    }
+}
+
+async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, patience: Duration) -> io::Result<()> {
+    let base = pool.canonicalize()?;
+    let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
+    let found = daemons(&directory)?;
+    if !found.is_empty() && is_mount(&volume) {
+        // Without its mount point, writes through an old path fail.
+        let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
+        // Not a deadline of the command, which cannot be killed while the storage hangs.
+        let unmounted = timeout(patience, runner.run(Invocation::new("sh").args(["-c", script, &text(&volume)]))).await;
+        if !matches!(unmounted, Ok(Ok(_))) {
+            tracing::warn!(volume = %id, "closing a volume that cannot be unmounted");
+        }
+    }
+    for daemon in found {
+        if !daemon.terminate(patience).await? {
+            daemon.kill()?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,310 @@
+//! An image as a file on this host, which `qemu-storage-daemon` serves through FUSE, and the ext4 on it.
+//!
+//! ```text
+//!   <directory>/export   the FUSE mount
+//!               pid      of the daemon, which outlives the agent
+//!               device   a link to `export`, once it may be used
+//! ```
+//! The mounts are accessed only by child processes here, because they hang while the storage does.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use basalt_driver::host::process::Process;
+use basalt_runtime::{Invocation, ignore_missing};
+use basalt_storage::{Error, make_directory};
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use serde_json::json;
+
+use crate::backend::Backend;
+use crate::link::LONG;
+
+const DAEMON: &str = "qemu-storage-daemon";
+/// How long the daemon may take to close its image.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
+/// A loop device releases its file a moment after it was unmounted.
+const BUSY_ATTEMPTS: usize = 50;
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(crate) struct Export<'a> {
+    pub(crate) backend: &'a dyn Backend,
+    pub(crate) directory: PathBuf,
+    /// The volume's own directory: the mount point of a file system, or the small files of a disk.
+    pub(crate) volume: PathBuf,
+}
+
+/// What is exported.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Source<'a> {
+    Writable(&'a str),
+    /// An image, or one of its snapshots.
+    ReadOnly(&'a str, Option<&'a str>),
+}
+
+pub(crate) fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+impl Export<'_> {
+    fn file(&self) -> PathBuf {
+        self.directory.join("export")
+    }
+
+    /// The path for users. As a link, it is never taken for an unchanged file by its inode, which all exports share.
+    pub(crate) fn device(&self) -> PathBuf {
+        self.directory.join("device")
+    }
+
+    /// Whether the device can be used.
+    pub(crate) fn is_up(&self) -> bool {
+        let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
+        self.device().is_symlink() && pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file())
+    }
+
+    pub(crate) fn is_mounted(&self) -> bool {
+        is_mount(&self.volume)
+    }
+
+    /// Starts the daemon. The export must be closed.
+    pub(crate) async fn start(&self, source: Source<'_>) -> Result<(), Error> {
+        let step = "export image";
+        self.backend.link().check_reachable()?;
+        let made = make_directory(&self.directory, 0o700).and_then(|()| std::fs::write(self.file(), b""));
+        made.map_err(|error| self.backend.failed(step, error))?;
+        let (image, snapshot, writable) = match source {
+            Source::Writable(image) => (image, None, true),
+            Source::ReadOnly(image, snapshot) => (image, snapshot, false),
+        };
+        let mut node = self.backend.node(image, snapshot);
+        (node["node-name"], node["read-only"]) = ("image".into(), (!writable).into());
+        // QEMU inspects its disks after it has dropped its privileges. Only root can open the file.
+        let export = json!({
+            "type": "fuse", "id": "image", "node-name": "image", "mountpoint": text(&self.file()),
+            "writable": writable, "allow-other": "on",
+        });
+        let command = Invocation::new(DAEMON)
+            .args([
+                "--blockdev",
+                &node.to_string(),
+                "--export",
+                &export.to_string(),
+                &pid_option(&self.directory),
+                "--daemonize",
+            ])
+            .directory("/");
+        self.backend.runner().run(command).await.map(drop).map_err(|error| match error.stderr().trim() {
+            said if said.contains("Unknown driver") => {
+                Error::unsupported(self.backend.place(), "QEMU has no RBD client: apt-get install qemu-block-extra")
+            }
+            _ => Error::exec(self.backend.place(), step, error),
+        })
+    }
+
+    /// Lets users have the device.
+    pub(crate) fn publish(&self) -> Result<(), Error> {
+        std::os::unix::fs::symlink("export", self.device()).map_err(|error| self.backend.failed("export image", error))
+    }
+
+    /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
+    pub(crate) async fn format(&self) -> Result<(), Error> {
+        // The parameters of a large file system, as it may grow.
+        let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
+            "-E",
+            "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
+            &text(&self.file()),
+        ]);
+        self.backend.on_host("create file system", command.deadline(LONG)).await
+    }
+
+    /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
+    pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
+        let (step, file) = ("grow file system", text(&self.file()));
+        match self.backend.runner().run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG)).await {
+            // 1: it has corrected something, such as files that were deleted while they were open.
+            Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
+            Ok(_) | Err(_) => {}
+        }
+        self.backend.on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG)).await
+    }
+
+    pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
+        let step = "mount file system";
+        make_directory(&self.volume, 0o700).map_err(|error| self.backend.failed(step, error))?;
+        // Snapshots are taken of frozen file systems, whose journals are empty.
+        let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
+        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other pools.
+        // Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
+        let read_only = (!writable).then_some("--read-only");
+        let command = Invocation::new("losetup").args(read_only).args(["--find", "--show", &text(&self.file())]);
+        let output =
+            self.backend.runner().run(command).await.map_err(|error| Error::exec(self.backend.place(), step, error))?;
+        let device = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let command = Invocation::new("mount").args(["-t", "ext4", "-o", options, &device, &text(&self.volume)]);
+        let mounted = self.backend.on_host(step, command.deadline(LONG)).await;
+        mounted.and(self.release_loop_devices().await)?;
+        if !writable {
+            return Ok(());
+        }
+        // Streams and backups would take it for a part of the volume. A full one stays.
+        let found = self.volume.join("lost+found");
+        self.backend
+            .blocking(step, move || {
+                let _ = std::fs::remove_dir(found);
+                Ok(())
+            })
+            .await
+    }
+
+    /// Has the kernel remove the export's loop devices as soon as nothing uses them.
+    async fn release_loop_devices(&self) -> Result<(), Error> {
+        let step = "release loop device";
+        for device in std::fs::read_dir("/sys/block").map_err(|error| self.backend.failed(step, error))?.flatten() {
+            let read = |name| std::fs::read_to_string(device.path().join("loop").join(name)).unwrap_or_default();
+            if read("backing_file").trim_end() == text(&self.file()) && read("autoclear").trim_end() == "0" {
+                let device = text(&Path::new("/dev").join(device.file_name()));
+                self.backend.on_host(step, Invocation::new("losetup").args(["--detach", &device])).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes what the host has cached of the file system or the device.
+    pub(crate) async fn sync(&self) -> Result<(), Error> {
+        let args =
+            if self.is_mounted() { ["-f".into(), text(&self.volume)] } else { ["--".into(), text(&self.file())] };
+        self.backend.on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG)).await
+    }
+
+    /// Whether the daemon has lost its lock, or ext4 has stopped writing after an error. Both are permanent.
+    pub(crate) async fn has_failed(&self, is_writable: bool) -> bool {
+        // Opening the file empties the kernel's cache of it. ext4 notices an aborted journal only at its next change.
+        let script = r#"dd if="$0" of=/dev/null count=1 && { touch -ac "$1" || :; }"#;
+        let probe = Invocation::new("sh").args(["-c", script, &text(&self.file()), &text(&self.volume)]).deadline(LONG);
+        self.backend.runner().run(probe).await.is_err_and(|error| error.exit_code().is_some())
+            || mount(&self.volume).is_some_and(|found| is_writable && !found.is_writable)
+    }
+
+    pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
+        let option = if is_frozen { "--freeze" } else { "--unfreeze" };
+        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG);
+        self.backend.on_host("freeze or thaw file system", command).await
+    }
+
+    async fn unmount(&self, options: &[&str]) -> Result<(), Error> {
+        if !self.is_mounted() {
+            return Ok(());
+        }
+        let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
+        self.backend.on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG)).await?;
+        // This also removes the mount from other namespaces, and makes writes through an old path fail.
+        std::fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
+    }
+
+    /// Closes the export. If anything on this host still uses it, that is [`Error::Busy`], and it stays as it is.
+    pub(crate) async fn close(&self) -> Result<(), Error> {
+        let mounted = mount(&self.volume);
+        // An interrupted mount may have left one.
+        self.release_loop_devices().await?;
+        self.unmount(&[]).await?;
+        for _ in 0..BUSY_ATTEMPTS {
+            if umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW) != Err(Errno::EBUSY) {
+                return self.stop().await;
+            }
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+        // A container has the file system in its own namespace.
+        if let Some(Mount { is_writable }) = mounted {
+            self.mount(is_writable).await?;
+        }
+        Err(Error::Busy { what: "the volume".into(), why: "stop the instances that use it first".into() })
+    }
+
+    /// Closes the export. Whatever still uses it gets I/O errors.
+    pub(crate) async fn force_close(&self) -> Result<(), Error> {
+        if self.close().await.is_ok() {
+            return Ok(());
+        }
+        if let Err(error) = self.sync().await {
+            tracing::warn!(volume = %self.volume.display(), %error, "closing a volume that cannot be flushed");
+        }
+        self.unmount(&["--lazy"]).await?;
+        self.stop().await
+    }
+
+    /// Closes the export of a volume whose data is no longer needed, even if it cannot be flushed, as in a full pool.
+    pub(crate) async fn discard(&self) -> Result<(), Error> {
+        if let Ok(closed) = tokio::time::timeout(DISCARD_TIMEOUT, self.force_close()).await {
+            return closed;
+        }
+        for daemon in daemons(&self.directory).map_err(|error| self.backend.failed("close image", error))? {
+            daemon.kill().map_err(|error| self.backend.failed("close image", error))?;
+        }
+        self.force_close().await
+    }
+
+    async fn stop(&self) -> Result<(), Error> {
+        let failed = |error| self.backend.failed("close image", error);
+        if std::fs::read_dir(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Ok(());
+        }
+        ignore_missing(std::fs::remove_file(self.device())).map_err(failed)?;
+        for daemon in daemons(&self.directory).map_err(failed)? {
+            if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(failed)? {
+                daemon.kill().map_err(failed)?;
+                daemon.ended().await.map_err(failed)?;
+            }
+        }
+        // It fails once nothing is mounted there.
+        while umount2(&self.file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+        Ok(())
+    }
+
+    /// Removes both directories of an export that is closed.
+    pub(crate) async fn remove(&self) -> Result<(), Error> {
+        if self.is_mounted() {
+            return Err(Error::Busy { what: self.volume.display().to_string(), why: "it is still mounted".into() });
+        }
+        let all = [self.volume.clone(), self.directory.clone()];
+        let remove = move || all.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir_all(directory)));
+        self.backend.blocking("remove directories", remove).await
+    }
+}
+
+fn pid_option(directory: &Path) -> String {
+    format!("--pidfile={}", directory.join("pid").display())
+}
+
+fn is_daemon(directory: &Path, pid: u32) -> bool {
+    let (line, own) = (std::fs::read(format!("/proc/{pid}/cmdline")), pid_option(directory));
+    line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|argument| argument == own.as_bytes()))
+}
+
+/// Also finds a daemon whose start was interrupted before it wrote its pid.
+pub(crate) fn daemons(directory: &Path) -> io::Result<Vec<Process>> {
+    let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())
+}
+
+pub(crate) fn is_mount(path: &Path) -> bool {
+    mount(path).is_some()
+}
+
+struct Mount {
+    is_writable: bool,
+}
+
+/// Returns what is mounted at a path, without accessing it.
+fn mount(path: &Path) -> Option<Mount> {
+    let escaped = text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
+    let mounts = std::fs::read("/proc/self/mounts").ok()?;
+    String::from_utf8_lossy(&mounts).lines().find_map(|line| {
+        let mut fields = line.split(' ');
+        let (point, options) = (fields.nth(1)?, fields.nth(1)?);
+        let is_writable = !options.split(',').any(|option| ["ro", "emergency_ro", "shutdown"].contains(&option));
+        (point == escaped).then_some(Mount { is_writable })
+    })
+}

@@ -1,0 +1,100 @@
+//! The small files beside a disk: firmware variables, the TPM's state, templates. They are in a local directory, so that
+//! nothing is mounted on two members during a live migration, and are saved as an archive. Everything here blocks.
+
+use std::fs::Metadata;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use basalt_model::instance::VM_GENERATED;
+use basalt_runtime::ignore_missing;
+use basalt_storage::disk::STATE;
+use basalt_storage::{filesystem, make_directory};
+
+const MOST_BYTES: u64 = 16 << 20;
+/// A file may change again within this time without getting another timestamp.
+const TICK: Duration = Duration::from_millis(50);
+
+/// Returns the entries below a directory, parents first, with relative paths.
+fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let (mut found, mut pending, mut bytes) = (Vec::new(), vec![PathBuf::new()], 0);
+    while let Some(parent) = pending.pop() {
+        for entry in std::fs::read_dir(directory.join(&parent))? {
+            let entry = entry?;
+            let path = parent.join(entry.file_name());
+            let is_generated = parent == Path::new(STATE) && VM_GENERATED.iter().any(|name| entry.file_name() == *name);
+            let metadata = match entry.metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
+            if is_generated || !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
+                continue;
+            }
+            bytes += metadata.len().max(512);
+            if bytes > MOST_BYTES {
+                let why = "the files beside a disk, such as saved memory, exceed the limit of 16 MiB on shared storage";
+                return Err(io::Error::other(why));
+            }
+            pending.extend(metadata.is_dir().then(|| path.clone()));
+            found.push((path, metadata));
+        }
+    }
+    found.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(found)
+}
+
+/// Returns a number that changes with the files.
+pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
+    let (mut hasher, now) = (DefaultHasher::new(), SystemTime::now());
+    for (path, metadata) in entries(directory)? {
+        path.hash(&mut hasher);
+        if !metadata.is_dir() {
+            let modified = metadata.modified()?;
+            let is_recent = now.duration_since(modified).is_ok_and(|age| age < TICK);
+            (metadata.ino(), metadata.len(), if is_recent { now } else { modified }).hash(&mut hasher);
+        }
+    }
+    Ok(hasher.finish())
+}
+
+pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 0)?);
+    for (path, metadata) in entries(directory)? {
+        let (mut header, source) = (tar::Header::new_gnu(), directory.join(&path));
+        header.set_metadata(&metadata);
+        if metadata.is_symlink() {
+            archive.append_link(&mut header, path, std::fs::read_link(source)?)?;
+            continue;
+        }
+        // The engine may change a file meanwhile, so its length is that of what was read.
+        let content = if metadata.is_file() { read(directory, &path)? } else { Vec::new() };
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, path, content.as_slice())?;
+    }
+    archive.into_inner()?.finish()
+}
+
+/// Follows no link: the TPM's directory belongs to an unprivileged user.
+fn read(directory: &Path, path: &Path) -> io::Result<Vec<u8>> {
+    let (file, mut content) = (basalt_storage::confined::Tree::open(directory)?.open_file(path)?, Vec::new());
+    io::Read::read_to_end(&mut io::Read::take(file, MOST_BYTES), &mut content)?;
+    Ok(content)
+}
+
+/// Replaces a directory by the content of an archive.
+pub(crate) fn unpack(bytes: &[u8], directory: &Path) -> io::Result<()> {
+    ignore_missing(std::fs::remove_dir_all(directory))?;
+    make_directory(directory, 0o700)?;
+    let mut archive = tar::Archive::new(zstd::Decoder::new(bytes)?);
+    archive.set_preserve_ownerships(true);
+    archive.unpack(directory)
+}
+
+/// Like `unpack`, and durably: after a crash of the host, damaged files would replace the archive.
+pub(crate) fn install(bytes: &[u8], directory: &Path) -> io::Result<u64> {
+    unpack(bytes, directory)?;
+    filesystem::sync(directory)?;
+    digest(directory)
+}

@@ -1,0 +1,136 @@
+//! Unpacked images: a register with a manifest, and an image with one snapshot that volumes are cloned from. Members that
+//! unpack the same image at once each add a complete copy.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use async_trait::async_trait;
+use basalt_model::{Epoch, Fingerprint, SnapshotId};
+use basalt_storage::confined::{Tree, Visit};
+use basalt_storage::image::{ImageFiles, Job, Limits, reserve, unpack};
+use basalt_storage::{Content, Error, Images, Progress, disk};
+use uuid::Uuid;
+
+use crate::SharedPool;
+use crate::backend::Backend;
+use crate::draft::{Draft, empty_directory};
+use crate::manifest::{Manifest, image_epoch, snapshot_name};
+use crate::register::{self, Entry, Key, Register};
+use crate::scratch::Scratch;
+
+const SNAPSHOT: SnapshotId = SnapshotId(Uuid::nil());
+const PREFIX: &str = "img.";
+
+fn register_of<'a>(backend: &'a dyn Backend, fingerprint: &Fingerprint) -> Register<'a> {
+    Register { backend, object: format!("{PREFIX}{fingerprint}") }
+}
+
+/// Returns the images that these stored ones belong to.
+pub(crate) fn fingerprints(images: &[String]) -> BTreeSet<Fingerprint> {
+    let of = |image: &String| Fingerprint::new(image.strip_prefix(PREFIX)?.split_once('.')?.0).ok();
+    images.iter().filter_map(of).collect()
+}
+
+pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) -> Result<(), Error> {
+    // In this order, a copy that another member makes meanwhile is not removed while it is registered.
+    let (images, register) = (backend.images().await?, register_of(backend, fingerprint));
+    register.destroy().await?;
+    for image in images.iter().filter(|image| image_epoch(&register.object, image).is_some()) {
+        backend.remove_image(image).await?;
+    }
+    Ok(())
+}
+
+/// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Blocks.
+fn space_for(directory: &Path) -> io::Result<u64> {
+    // The bytes of a file system for each of its inodes.
+    const INODE: u64 = 16 << 10;
+    let mut bytes: u64 = 0;
+    Tree::open(directory)?.walk(&mut |_, node, visit| -> io::Result<()> {
+        if matches!(visit, Visit::Enter) {
+            bytes = bytes.saturating_add(node.attributes().allocated + INODE);
+        }
+        Ok(())
+    })?;
+    Ok(bytes.saturating_add(bytes / 8 + (128 << 20)))
+}
+
+impl SharedPool {
+    pub(crate) async fn clone_image(&self, fingerprint: &Fingerprint, draft: &mut Draft) -> Result<(), Error> {
+        let (register, origin) = (register_of(&*self.backend, fingerprint), format!("image {fingerprint}"));
+        let keys = register.keys().await?;
+        let cloned = match register.manifest(&keys).await? {
+            Some(manifest) => {
+                disk::same(manifest.content, draft.content, &origin)?;
+                draft.clone_of(&register, &manifest.current, &snapshot_name(SNAPSHOT, manifest.epoch)).await
+            }
+            None => Err(Error::not_found(format!("{origin} in {}", self.backend.place()))),
+        };
+        if matches!(cloned, Err(Error::NotFound { .. })) {
+            // It was removed, or its agent killed, while it was being registered. The next request unpacks it again.
+            register.remove(register::latest(&keys).into_iter().collect()).await?;
+        }
+        cloned
+    }
+
+    /// Unpacks an image on the host, where its size and kind are found, and writes it into a draft.
+    async fn unpack(&self, object: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
+        let (backend, staging) = (&*self.backend, Scratch::new(self));
+        let into = staging.export().volume;
+        empty_directory(backend, &into).await?;
+        let limits = Limits { bytes: reserve::spare(&into).await?, ..Limits::default() };
+        let job = Job { place: "the state directory", files, into: &into, limits, progress };
+        unpack::unpack(backend.runner(), job).await?;
+        let content = if into.join(disk::DISK).exists() { Content::Block } else { Content::Files };
+        let mut draft = Draft::new(self, (object, Epoch::default()), content);
+        if content == Content::Block {
+            let to = draft.export().volume;
+            empty_directory(backend, &to).await?;
+            backend.blocking("unpack image", move || std::fs::rename(into, to)).await?;
+            draft.upload().await?;
+        } else {
+            let measured = into.clone();
+            draft.copy_of(into, backend.blocking("measure image", move || space_for(&measured)).await?).await?;
+        }
+        Ok(draft)
+    }
+}
+
+#[async_trait]
+impl Images for SharedPool {
+    async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
+        Ok(register::latest(&register_of(&*self.backend, fingerprint).keys().await?).is_some())
+    }
+
+    async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
+        if self.has(fingerprint).await? {
+            return Ok(());
+        }
+        let register = register_of(&*self.backend, fingerprint);
+        let stored = async {
+            let mut draft = self.unpack(register.object.clone(), files, progress).await?;
+            let current = draft.snapshot(SNAPSHOT, SNAPSHOT.into()).await?.state;
+            if self.has(fingerprint).await? {
+                return Ok(());
+            }
+            draft.offer(&register, vec![&current]).await?;
+            let (epoch, content) = (Epoch::default(), draft.content);
+            let manifest = Manifest { epoch, custom: false, content, remote: false, current, snapshots: Vec::new() };
+            let json =
+                serde_json::to_vec(&manifest).map_err(|error| self.backend.failed("store image", error.into()))?;
+            register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await
+        };
+        let stored = Box::pin(stored).await;
+        self.sweep().await;
+        stored
+    }
+
+    async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        destroy(&*self.backend, fingerprint).await
+    }
+
+    async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
+        Ok(fingerprints(&self.backend.images().await?).into_iter().collect())
+    }
+}

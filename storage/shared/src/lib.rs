@@ -1,0 +1,201 @@
+//! Pools that all members share: the drivers `ceph` and `shared`. `node/docs/shared-storage.md` is the manual.
+//!
+//! ```text
+//!   in storage  vol.<id>               the register: manifests, holders, clients, small files
+//!               vol.<id>.e<epoch>.<n>  images: the current one, and earlier ones that still have snapshots
+//!               img.<fingerprint>      the same for an unpacked image
+//!   on a host   records/<id>.json      the volumes that this member holds, with their manifests
+//!               volumes/<id>/          a mounted ext4, or the small files of a disk
+//!               devices/<id>/          the export of the current image, or its description for QEMU
+//!               tmp/<n>/               the same for an image that is being built or viewed
+//! ```
+//!
+//! **Invariants.** A writer is recorded, or has locked its file, before it writes. A claim fences all writers of earlier
+//! holders before the volume is used. Only guests change an image in place: everything else makes a new image, and commits
+//! a manifest that names it. Images are removed only after a commit has shown that nobody has claimed the volume since.
+//! Data is destroyed only with the consent of the [`Custodian`].
+//!
+//! **Failure.** Every call can be repeated after a crash or an error. `list` and `find` answer from the local records.
+//! After a timeout, calls fail at once until a probe succeeds.
+
+mod attach;
+mod backend;
+mod build;
+mod capacity;
+mod ceph;
+mod claim;
+mod clients;
+mod commit;
+mod directory;
+mod draft;
+mod end;
+mod export;
+mod files;
+mod images;
+mod link;
+mod manifest;
+mod records;
+mod register;
+mod scratch;
+mod settings;
+mod snapshots;
+mod survey;
+mod upkeep;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use async_trait::async_trait;
+use basalt_model::pool::PoolKind;
+use basalt_model::volume::Custody;
+use basalt_model::{Epoch, NodeId, VolumeId};
+use basalt_runtime::{CommandRunner, KeyedLocks, Task, ignore_missing, spawn};
+use basalt_storage::{Error, StorageHost, make_directory};
+use uuid::Uuid;
+
+use backend::Backend;
+pub use end::{end_export, end_exports};
+use records::Records;
+pub use settings::Settings;
+pub use survey::Stored;
+
+/// What the cluster says about the volumes of one pool.
+#[async_trait]
+pub trait Custodian: Send + Sync + Debug {
+    /// Returns what this member may do with a volume, from a state that may be out of date.
+    fn custody(&self, id: VolumeId) -> Custody;
+
+    /// The same, as a quorum knows it now.
+    async fn confirm(&self, id: VolumeId) -> Result<Custody, Error>;
+
+    /// Whether another member can be expected to release its volumes by itself.
+    fn can_release(&self, node: NodeId) -> bool;
+
+    /// Whether no guest runs with the volume, or is about to.
+    fn is_idle(&self, id: VolumeId) -> bool;
+}
+
+/// The member that opens a pool.
+#[derive(Debug, Clone)]
+pub struct Member {
+    pub cluster: Uuid,
+    pub node: NodeId,
+    pub custodian: Arc<dyn Custodian>,
+    /// A configuration file in place of that of the default Ceph cluster.
+    pub conf: Option<String>,
+}
+
+/// An open pool. A process must have only one for each directory.
+#[derive(Debug)]
+pub struct SharedPool {
+    this: Weak<Self>,
+    settings: Settings,
+    backend: Box<dyn Backend>,
+    member: Member,
+    /// The pool's directory on this host.
+    base: PathBuf,
+    records: Arc<Records>,
+    locks: KeyedLocks<VolumeId>,
+    scratch: scratch::Registry,
+    capacity: capacity::Capacity,
+    activity: Mutex<BTreeMap<VolumeId, upkeep::Activity>>,
+    _upkeep: Task<()>,
+}
+
+impl SharedPool {
+    /// Opens a pool, and creates it if it does not exist.
+    pub async fn open(host: &StorageHost, settings: Settings, member: Member) -> Result<Arc<Self>, Error> {
+        let (backend, directory) = (settings.backend(host), host.pool_dir(&settings.name));
+        let records =
+            Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
+        backend.prepare(records.all().is_empty()).await?;
+        let prepare = move || {
+            // Guests with other ids pass through `volumes`.
+            for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {
+                make_directory(&directory.join(name), mode)?;
+            }
+            // Paths are compared with those of mounts.
+            directory.canonicalize()
+        };
+        let base = backend.blocking("make directories", prepare).await?;
+        let pool = Arc::new_cyclic(|this: &Weak<Self>| SharedPool {
+            this: this.clone(),
+            settings,
+            backend,
+            member,
+            base,
+            records: Arc::new(records),
+            locks: KeyedLocks::default(),
+            scratch: scratch::Registry::default(),
+            capacity: capacity::Capacity::default(),
+            activity: Mutex::default(),
+            _upkeep: spawn("shared pool", upkeep::run(this.clone())),
+        });
+        pool.adopt_leftovers()?;
+        Ok(pool)
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Whether this member holds a volume, or has joined it.
+    pub fn has_volume(&self, id: VolumeId) -> bool {
+        self.records.get(id).is_some()
+    }
+
+    /// Returns the epoch under which it does.
+    pub fn epoch(&self, id: VolumeId) -> Option<Epoch> {
+        self.records.get(id).map(|record| record.epoch)
+    }
+
+    fn arc(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a pool exists only in its Arc")
+    }
+}
+
+/// Removes a pool with its unpacked images. Refused while it has volumes; a missing pool is a success.
+///
+/// Every member does so, and one may be late. The empty OSD pool or directory therefore stays: it may be in use again by then.
+pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
+    let (backend, directory) = (settings.backend(host), host.pool_dir(&settings.name));
+    let busy = |why: &str| Error::Busy { what: backend.place().into(), why: why.into() };
+    let records = Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
+    if !records.all().is_empty() {
+        return Err(busy("this member still has volumes of it"));
+    }
+    if backend.is_marked().await? {
+        let found = backend.images().await?;
+        if found.iter().any(|image| image.starts_with("vol.")) {
+            return Err(busy("it holds volumes"));
+        }
+        for fingerprint in images::fingerprints(&found) {
+            images::destroy(&*backend, &fingerprint).await?;
+        }
+        backend.remove_marker().await?;
+    }
+    // Not recursively: something may still be mounted there.
+    let remove = move || {
+        let all = ["records", "volumes", "devices", "tmp", ""].map(|name| directory.join(name));
+        all.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir(directory)))
+    };
+    backend.blocking("remove directories", remove).await
+}
+
+/// Returns the version of each driver, or why this host cannot use it.
+pub async fn probe(runner: &dyn CommandRunner) -> [(PoolKind, Result<String, String>); 2] {
+    let (ceph, directory) = tokio::join!(ceph::probe(runner), directory::probe(runner));
+    [(PoolKind::Ceph, ceph), (PoolKind::Shared, directory)]
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns a part of a name that no other object has.
+fn unique() -> String {
+    format!("{:012x}", Uuid::new_v4().as_u128() & 0xffff_ffff_ffff)
+}

@@ -1,0 +1,102 @@
+//! What a volume consists of. This is a stored format.
+
+use basalt_model::{Epoch, SnapshotId};
+use basalt_storage::{Content, Error, Guid, Point};
+use serde::{Deserialize, Serialize};
+
+use crate::register::{Entry, Key};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// The volume's stamp.
+    pub(crate) epoch: Epoch,
+    /// Whether a user has made it, and it is not the root of an instance.
+    pub(crate) custom: bool,
+    /// A disk is the image itself. Files and ISO images are in an ext4 on it.
+    pub(crate) content: Content,
+    /// Whether QEMU opens the image with its own client.
+    pub(crate) remote: bool,
+    pub(crate) current: State,
+    /// Oldest first.
+    pub(crate) snapshots: Vec<Snapshot>,
+}
+
+/// The content of a volume at one point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub(crate) image: String,
+    /// Number of ancestors of the image.
+    pub(crate) depth: u32,
+    /// Of the image, in bytes.
+    pub(crate) size: u64,
+    /// The small files of a disk.
+    pub(crate) files: Option<Archive>,
+}
+
+/// Names an archive in the register.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Archive(pub(crate) Epoch, pub(crate) String);
+
+/// A snapshot of the state's image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    pub(crate) id: SnapshotId,
+    /// Its name in the storage has the epoch of its holder, so that a former one cannot take it again.
+    pub(crate) name: String,
+    pub(crate) guid: Guid,
+    /// The second since 1970 in which it was begun.
+    pub(crate) begun: i64,
+    pub(crate) state: State,
+}
+
+impl Archive {
+    pub(crate) fn new(epoch: Epoch) -> Self {
+        Archive(epoch, crate::unique())
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        Key { epoch: self.0, entry: Entry::Files(self.1.clone()) }
+    }
+}
+
+impl Manifest {
+    pub(crate) fn is_disk(&self) -> bool {
+        self.content == Content::Block
+    }
+
+    /// An ISO image is attached read-only: in a live migration, two members mount its file system.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.content != Content::Iso
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = &State> {
+        self.snapshots.iter().map(|snapshot| &snapshot.state).chain([&self.current])
+    }
+
+    pub(crate) fn snapshot(&self, id: SnapshotId) -> Result<&Snapshot, Error> {
+        let found = self.snapshots.iter().find(|snapshot| snapshot.id == id);
+        found.ok_or_else(|| Error::not_found(format!("snapshot {id}")))
+    }
+
+    pub(crate) fn state(&self, point: Point) -> Result<&State, Error> {
+        match point {
+            Point::Now => Ok(&self.current),
+            Point::Snapshot(id) => Ok(&self.snapshot(id)?.state),
+        }
+    }
+}
+
+/// Returns a new name for an image of the volume with this register.
+pub(crate) fn image_name(register: &str, epoch: Epoch) -> String {
+    format!("{register}.e{}.{}", epoch.0, crate::unique())
+}
+
+/// Returns the name of a snapshot.
+pub(crate) fn snapshot_name(id: impl std::fmt::Display, epoch: Epoch) -> String {
+    format!("{id}.e{}", epoch.0)
+}
+
+/// Returns the epoch under which an image was made, if it belongs to this register.
+pub(crate) fn image_epoch(register: &str, image: &str) -> Option<Epoch> {
+    Some(Epoch(image.strip_prefix(register)?.strip_prefix(".e")?.split_once('.')?.0.parse().ok()?))
+}

@@ -1,0 +1,133 @@
+//! The register of a volume: a key-value map whose operations all members see in the same order.
+//!
+//! There is no compare-and-set, so every party first adds its key, and then lists the keys. Of two that race, at least
+//! one sees the other. Every key has an epoch, and those of a superseded member are ignored.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use basalt_model::{Epoch, NodeId};
+use basalt_storage::Error;
+
+use crate::backend::Backend;
+use crate::manifest::Manifest;
+
+/// A key. Each is written by one member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub(crate) epoch: Epoch,
+    pub(crate) entry: Entry,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Entry {
+    /// The value is a manifest. Of all, that with the highest epoch and sequence number counts.
+    Manifest(u64),
+    /// This member holds the volume, and may have changes that are not in the storage yet.
+    Holder(NodeId),
+    /// A client on this member, with its address, may write.
+    Client(NodeId, String),
+    /// The value is an archive of the small files of a disk.
+    Files(String),
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let epoch = self.epoch.0;
+        match &self.entry {
+            Entry::Manifest(sequence) => write!(f, "manifest.{epoch}.{sequence}"),
+            Entry::Holder(node) => write!(f, "holder.{epoch}.{}", node.0),
+            Entry::Client(node, address) => write!(f, "client.{epoch}.{}.{address}", node.0),
+            Entry::Files(name) => write!(f, "files.{epoch}.{name}"),
+        }
+    }
+}
+
+impl Key {
+    fn parse(text: &str) -> Option<Self> {
+        let (kind, rest) = text.split_once('.')?;
+        let (epoch, rest) = rest.split_once('.')?;
+        let entry = match kind {
+            "manifest" => Entry::Manifest(rest.parse().ok()?),
+            "holder" => Entry::Holder(NodeId(rest.parse().ok()?)),
+            "client" => {
+                let (node, address) = rest.split_once('.')?;
+                Entry::Client(NodeId(node.parse().ok()?), address.to_owned())
+            }
+            "files" => Entry::Files(rest.to_owned()),
+            _ => return None,
+        };
+        Some(Key { epoch: Epoch(epoch.parse().ok()?), entry })
+    }
+
+    pub(crate) fn is_manifest(&self) -> bool {
+        matches!(self.entry, Entry::Manifest(_))
+    }
+
+    /// Returns the member that holds the volume or has the client.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        match self.entry {
+            Entry::Holder(node) | Entry::Client(node, _) => Some(node),
+            Entry::Manifest(_) | Entry::Files(_) => None,
+        }
+    }
+
+    pub(crate) fn address(&self) -> Option<&str> {
+        match &self.entry {
+            Entry::Client(_, address) => Some(address),
+            Entry::Manifest(_) | Entry::Holder(_) | Entry::Files(_) => None,
+        }
+    }
+}
+
+/// Returns the highest epoch under which the volume was claimed. The target of a live migration has only a client.
+pub(crate) fn claimed(keys: &[Key]) -> Epoch {
+    let claims = keys.iter().filter(|key| matches!(key.entry, Entry::Manifest(_) | Entry::Holder(_)));
+    claims.map(|key| key.epoch).max().unwrap_or_default()
+}
+
+/// Returns the key of the latest manifest.
+pub(crate) fn latest(keys: &[Key]) -> Option<&Key> {
+    keys.iter().filter(|key| key.is_manifest()).max()
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Register<'a> {
+    pub(crate) backend: &'a dyn Backend,
+    pub(crate) object: String,
+}
+
+impl Register<'_> {
+    pub(crate) async fn keys(&self) -> Result<Vec<Key>, Error> {
+        Ok(String::from_utf8_lossy(&self.backend.keys(&self.object).await?).lines().filter_map(Key::parse).collect())
+    }
+
+    pub(crate) async fn get(&self, key: &Key) -> Result<Vec<u8>, Error> {
+        self.backend.get(&self.object, &key.to_string()).await
+    }
+
+    /// Reads the latest complete manifest among the keys. An agent that is killed while it writes one may leave a part of it.
+    pub(crate) async fn manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
+        let manifests: BTreeSet<&Key> = keys.iter().filter(|key| key.is_manifest()).collect();
+        for key in manifests.into_iter().rev() {
+            match serde_json::from_slice(&self.get(key).await?) {
+                Err(error) if error.is_eof() => {}
+                parsed => return parsed.map_err(|error| self.backend.failed("read manifest", error.into())),
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) async fn put(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
+        self.backend.put(&self.object, &key.to_string(), value).await
+    }
+
+    pub(crate) async fn remove(&self, keys: Vec<&Key>) -> Result<(), Error> {
+        let keys: Vec<String> = keys.into_iter().map(Key::to_string).collect();
+        if keys.is_empty() { Ok(()) } else { self.backend.remove_keys(&self.object, &keys).await }
+    }
+
+    pub(crate) async fn destroy(&self) -> Result<(), Error> {
+        self.backend.remove_register(&self.object).await
+    }
+}

@@ -1,0 +1,111 @@
+//! Temporary exports, for images that are being built or viewed. They cannot be closed where they are dropped, so the next
+//! sweep does that.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use basalt_storage::Error;
+
+use crate::export::Export;
+use crate::{SharedPool, lock, unique};
+
+#[derive(Debug, Default)]
+pub(crate) struct Registry {
+    /// Images that no manifest names yet.
+    building: Mutex<BTreeSet<String>>,
+    dropped: Mutex<Vec<Dropped>>,
+    sweeping: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Clone)]
+struct Dropped {
+    directory: PathBuf,
+    images: Vec<String>,
+}
+
+impl Registry {
+    pub(crate) fn is_building(&self, image: &str) -> bool {
+        lock(&self.building).contains(image)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    pub(crate) pool: Arc<SharedPool>,
+    directory: PathBuf,
+    /// Images that are removed with it.
+    images: Vec<String>,
+}
+
+impl Scratch {
+    pub(crate) fn new(pool: &SharedPool) -> Self {
+        Scratch { pool: pool.arc(), directory: pool.base.join("tmp").join(unique()), images: Vec::new() }
+    }
+
+    pub(crate) fn export(&self) -> Export<'_> {
+        self.pool.export_in(self.directory.clone())
+    }
+
+    /// Takes charge of an image that is about to be created.
+    pub(crate) fn add_image(&mut self, image: &str) {
+        lock(&self.pool.scratch.building).insert(image.to_owned());
+        self.images.push(image.to_owned());
+    }
+
+    /// Leaves its images to the garbage collection of their volume, before a commit that may name them even if it fails.
+    pub(crate) fn disown_images(&mut self) {
+        let images = std::mem::take(&mut self.images);
+        lock(&self.pool.scratch.building).retain(|image| !images.contains(image));
+    }
+
+    /// Takes charge of the images of another one.
+    pub(crate) fn adopt_images(&mut self, other: &mut Scratch) {
+        self.images.append(&mut other.images);
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let dropped = Dropped { directory: self.directory.clone(), images: self.images.clone() };
+        self.disown_images();
+        lock(&self.pool.scratch.dropped).push(dropped);
+    }
+}
+
+impl SharedPool {
+    fn export_in(&self, directory: PathBuf) -> Export<'_> {
+        Export { backend: &*self.backend, volume: directory.join("volume"), directory }
+    }
+
+    /// Queues what an earlier process has left for the next sweep. Its images are garbage of their volumes.
+    pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
+        let entries = std::fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
+        let left = entries.flatten().map(|entry| Dropped { directory: entry.path(), images: Vec::new() });
+        lock(&self.scratch.dropped).extend(left);
+        Ok(())
+    }
+
+    /// Closes and removes what was dropped. What fails waits for the next sweep.
+    pub(crate) async fn sweep(&self) {
+        let _alone = self.scratch.sweeping.lock().await;
+        let all = lock(&self.scratch.dropped).clone();
+        for dropped in all {
+            match self.clear(&dropped).await {
+                Ok(()) => lock(&self.scratch.dropped).retain(|other| other.directory != dropped.directory),
+                Err(error) => tracing::debug!(%error, "cannot remove a temporary image yet"),
+            }
+        }
+    }
+
+    async fn clear(&self, dropped: &Dropped) -> Result<(), Error> {
+        let export = self.export_in(dropped.directory.clone());
+        export.force_close().await?;
+        export.remove().await?;
+        // Clones first.
+        for image in dropped.images.iter().rev() {
+            self.backend.remove_image(image).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! Where the storage of a pool is.
+
+use std::collections::BTreeMap;
+
+use basalt_model::PoolName;
+use basalt_model::pool::PoolKind;
+use basalt_storage::{Error, StorageHost};
+
+use crate::Member;
+use crate::backend::Backend;
+use crate::ceph::{self, Ceph};
+use crate::directory::{self, Directory};
+
+/// The checked keys of a pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub(crate) name: PoolName,
+    /// The text in the pool's marker.
+    owner: String,
+    storage: Storage,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Storage {
+    Ceph(ceph::Settings),
+    Directory(String),
+}
+
+impl Settings {
+    pub fn of(
+        name: &PoolName,
+        kind: PoolKind,
+        config: &BTreeMap<String, String>,
+        member: &Member,
+    ) -> Result<Self, Error> {
+        let storage = match kind {
+            PoolKind::Ceph => Storage::Ceph(ceph::Settings::of(name, config, member)?),
+            PoolKind::Shared => Storage::Directory(directory::source(config)?),
+            PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => {
+                return Err(Error::unsupported(format!("driver {}", kind.as_str()), "its pools are not shared"));
+            }
+        };
+        Ok(Settings { name: name.clone(), owner: format!("pool {name} of Basalt cluster {}", member.cluster), storage })
+    }
+
+    pub(crate) fn backend(&self, host: &StorageHost) -> Box<dyn Backend> {
+        let Settings { name, owner, storage } = self.clone();
+        match storage {
+            Storage::Ceph(settings) => Box::new(Ceph::new(host, &name, settings, owner)),
+            Storage::Directory(source) => Box::new(Directory::new(host, &name, source, owner)),
+        }
+    }
+}

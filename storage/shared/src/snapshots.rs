@@ -1,0 +1,151 @@
+//! Snapshots. A restore clones one into a new current image, which is atomic and takes no time.
+
+use std::fs::File;
+
+use async_trait::async_trait;
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::spawn_blocking;
+use basalt_storage::volume::ROOTFS;
+use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, Point, Snapshots, TreeView, filesystem, shift};
+
+use crate::claim::Access;
+use crate::commit::Volume;
+use crate::export::Source;
+use crate::manifest::{Manifest, Snapshot, State, snapshot_name};
+use crate::scratch::Scratch;
+use crate::{SharedPool, files};
+
+impl Volume<'_> {
+    /// Takes a snapshot of the current image, and returns the state in it.
+    pub(crate) async fn freeze_state(&self, snapshot: &str) -> Result<State, Error> {
+        let manifest = self.manifest()?;
+        self.pool.check_space().await?;
+        if manifest.content != Content::Files {
+            self.flush().await?;
+            self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await?;
+            return Ok(self.manifest()?.current);
+        }
+        // Mounting also replays the journal that a lost holder has left.
+        let root = self.attach().await?.volume().join(ROOTFS);
+        self.blocking("finish id map", move || Ok(shift::recover(&root))).await??;
+        self.pool.note_frozen(self.id);
+        let taken = match self.export().freeze(true).await {
+            Ok(()) => self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await,
+            failed => failed,
+        };
+        self.thaw().await;
+        taken.map(|()| manifest.current)
+    }
+
+    async fn view(&self, point: Point) -> Result<TreeView, Error> {
+        let (manifest, backend) = (self.manifest()?, &*self.pool.backend);
+        if point == Point::Now && !manifest.is_disk() {
+            let directory = self.attach().await?.volume().to_owned();
+            let (root, held) = (directory.join(ROOTFS), directory.clone());
+            // An open directory keeps the file system mounted.
+            let held = backend.blocking("view volume", move || File::open(held)).await?;
+            let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
+            return Ok(TreeView::new(directory, map, Some(Box::new(held))));
+        }
+        let snapshot = match point {
+            Point::Now => self.flush().await.map(|()| None)?,
+            Point::Snapshot(id) => Some(manifest.snapshot(id)?),
+        };
+        self.pool.view_state(self.id, self.manifest()?.state(point)?, snapshot).await
+    }
+}
+
+impl SharedPool {
+    /// Opens the current image of a volume, or its snapshot, for reading. That needs no claim.
+    pub(crate) async fn view_state(
+        &self,
+        id: VolumeId,
+        state: &State,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<TreeView, Error> {
+        let scratch = Scratch::new(self);
+        let (export, name) = (scratch.export(), snapshot.map(|snapshot| snapshot.name.as_str()));
+        export.start(Source::ReadOnly(&state.image, name)).await?;
+        export.publish()?;
+        let (directory, device) = (export.volume.clone(), export.device());
+        let Some(archive) = &state.files else {
+            export.mount(false).await?;
+            let root = directory.join(ROOTFS);
+            let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
+            let view = TreeView::new(directory, map, Some(Box::new(scratch)));
+            return Ok(view.begun_at(snapshot.map(|snapshot| snapshot.begun)));
+        };
+        let (bytes, into) = (self.register(id).get(&archive.key()).await?, directory.clone());
+        self.backend.blocking("unpack files of disk", move || files::unpack(&bytes, &into)).await?;
+        Ok(TreeView::new(directory, None, Some(Box::new(scratch))).with_device(device))
+    }
+}
+
+#[async_trait]
+impl Snapshots for SharedPool {
+    async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
+        let (volume, begun) = (self.enter(id, Access::Change).await?, filesystem::now());
+        if volume.manifest()?.snapshot(snapshot).is_ok() {
+            return Ok(());
+        }
+        let name = snapshot_name(snapshot, volume.record().epoch);
+        let state = volume.freeze_state(&name).await?;
+        let mut manifest = volume.manifest()?;
+        manifest.snapshots.push(Snapshot { id: snapshot, name, guid: snapshot.into(), begun, state });
+        volume.commit(manifest).await
+    }
+
+    async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error> {
+        Ok(self.guids(id).await?.into_iter().map(|(snapshot, _)| snapshot).collect())
+    }
+
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+        let manifest = self.look(id).await?.and_then(|record| record.manifest);
+        Ok(manifest.into_iter().flat_map(|manifest| manifest.snapshots).map(|taken| (taken.id, taken.guid)).collect())
+    }
+
+    async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
+        let volume = self.enter(id, Access::Change).await?;
+        let manifest = volume.manifest()?;
+        let mut draft = volume.draft(manifest.content);
+        volume.clone_into(&mut draft, Point::Snapshot(snapshot)).await?;
+        if manifest.content == Content::Files {
+            match draft.fit(manifest.current.size).await {
+                // Files that exceed the present size keep that of the snapshot.
+                Err(error) if error.kind() == ErrorKind::Invalid => {}
+                fitted => fitted?,
+            }
+        }
+        let current = draft.seal().await?;
+        volume.replace(draft, Manifest { current, ..manifest }).await
+    }
+
+    async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
+        // In a full pool, a commit has failed, and repeating it needs the space.
+        let doubted = self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
+        if let Some(Ok(Snapshot { name, state, .. })) = doubted.as_ref().map(|manifest| manifest.snapshot(snapshot)) {
+            self.backend.remove_snapshot(&state.image, name).await?;
+        }
+        let volume = self.enter(id, Access::Change).await?;
+        let Some(mut manifest) = volume.record().manifest else { return Ok(()) };
+        let Ok(Snapshot { name, state, .. }) = manifest.snapshot(snapshot).cloned() else { return Ok(()) };
+        // Before the commit, after which a repeated call would not know the image.
+        self.backend.remove_snapshot(&state.image, &name).await?;
+        manifest.snapshots.retain(|taken| taken.id != snapshot);
+        let is_unused = manifest.states().all(|other| other.image != state.image);
+        volume.commit(manifest).await?;
+        if is_unused {
+            volume.collect_garbage().await;
+        }
+        Ok(())
+    }
+
+    async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        self.look_at_manifest(id).await?.snapshot(snapshot)?;
+        Err(Error::unsupported(format!("snapshot {snapshot}"), "its usage is not tracked on shared storage"))
+    }
+
+    async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
+        self.enter(id, Access::Change).await?.view(point).await
+    }
+}

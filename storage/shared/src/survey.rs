@@ -1,0 +1,43 @@
+//! Finds volumes whose cluster was lost, without changing them.
+
+use std::collections::BTreeSet;
+
+use basalt_model::{Epoch, SnapshotId, VolumeId};
+use basalt_storage::{Error, TreeView};
+
+use crate::SharedPool;
+
+/// A volume as it is in the storage.
+#[derive(Debug)]
+pub struct Stored {
+    /// Its stamp.
+    pub epoch: Epoch,
+    /// The lowest epoch under which a claim fences all of its holders and clients.
+    pub next_epoch: Epoch,
+    pub snapshots: Vec<SnapshotId>,
+    /// Its content. The journal of a file system that was not unmounted is ignored.
+    pub view: Result<TreeView, Error>,
+}
+
+impl SharedPool {
+    /// Returns the ids of all volumes that have images, whoever holds them.
+    pub async fn stored_ids(&self) -> Result<BTreeSet<VolumeId>, Error> {
+        let id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
+        Ok(self.backend.images().await?.iter().filter_map(id).collect())
+    }
+
+    /// Opens a volume for reading. `None` if it was never complete.
+    pub async fn stored(&self, id: VolumeId) -> Result<Option<Stored>, Error> {
+        // Otherwise, the exports of all earlier views could still be running.
+        self.sweep().await;
+        let register = self.register(id);
+        let keys = register.keys().await?;
+        let Some(manifest) = register.manifest(&keys).await? else { return Ok(None) };
+        let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
+        let (snapshots, view) = (
+            manifest.snapshots.iter().map(|taken| taken.id).collect(),
+            self.view_state(id, &manifest.current, None).await,
+        );
+        Ok(Some(Stored { epoch: manifest.epoch, next_epoch, snapshots, view }))
+    }
+}

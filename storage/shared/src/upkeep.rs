@@ -1,0 +1,134 @@
+//! Background work of a pool: saves the small files of disks, claims joined volumes, closes idle exports, and removes
+//! temporary images. Each volume has its own task, so that one which waits delays no other.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use basalt_model::VolumeId;
+use basalt_model::volume::Custody;
+use basalt_runtime::{Task, chain, spawn};
+use basalt_storage::Error;
+
+use crate::claim::Access;
+use crate::commit::Volume;
+use crate::{SharedPool, lock};
+
+const TICK: Duration = Duration::from_secs(1);
+const AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// How long the export of a volume without guests stays open. Its daemon takes about 45 MB, and holds a lock.
+const IDLE: Duration = Duration::from_secs(60);
+/// How long the measured usage of an image is valid.
+const USAGE: Duration = Duration::from_secs(300);
+
+/// What this process has done with a volume.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// When it was last attached, unless it was closed since.
+    used: Option<Instant>,
+    /// Whether a snapshot may have left its file system frozen.
+    is_frozen: bool,
+    /// An image, its usage in bytes, and when that was measured.
+    usage: Option<(String, u64, Instant)>,
+}
+
+pub(crate) async fn run(pool: Weak<SharedPool>) {
+    // `None` is the key of the sweep.
+    let mut tasks: BTreeMap<Option<VolumeId>, Task<()>> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(pool) = pool.upgrade() else { continue };
+        tasks.retain(|_, task| !task.is_finished());
+        for id in pool.records.all().into_iter().map(Some).chain([None]) {
+            tasks.entry(id).or_insert_with(|| spawn("shared volume", tend(Arc::clone(&pool), id)));
+        }
+    }
+}
+
+async fn tend(pool: Arc<SharedPool>, id: Option<VolumeId>) {
+    let Some(id) = id else { return pool.sweep().await };
+    if let Err(error) = Box::pin(pool.tend(id)).await {
+        tracing::warn!(volume = %id, error = chain(&error), "cannot save or close a shared volume; trying again");
+        drop(pool);
+        tokio::time::sleep(AFTER_FAILURE).await;
+    }
+}
+
+impl SharedPool {
+    fn with_activity<T>(&self, id: VolumeId, change: impl FnOnce(&mut Activity) -> T) -> T {
+        change(lock(&self.activity).entry(id).or_default())
+    }
+
+    pub(crate) fn note_use(&self, id: VolumeId) {
+        self.with_activity(id, |activity| activity.used = Some(Instant::now()));
+    }
+
+    pub(crate) fn note_frozen(&self, id: VolumeId) {
+        self.with_activity(id, |activity| activity.is_frozen = true);
+    }
+
+    pub(crate) fn note_usage(&self, id: VolumeId, image: String, bytes: u64) {
+        self.with_activity(id, |activity| activity.usage = Some((image, bytes, Instant::now())));
+    }
+
+    pub(crate) fn known_usage(&self, id: VolumeId, image: &str) -> Option<u64> {
+        let (of, bytes, at) = self.with_activity(id, |activity| activity.usage.clone())?;
+        (of == image && at.elapsed() < USAGE).then_some(bytes)
+    }
+
+    /// Takes over what an earlier process has left, which may have been killed during a snapshot.
+    pub(crate) fn adopt_leftovers(&self) -> Result<(), Error> {
+        for id in self.records.all().into_iter().filter(|id| self.export(*id).is_up() || self.export(*id).is_mounted())
+        {
+            self.note_use(id);
+            if self.export(id).is_mounted() {
+                self.note_frozen(id);
+            }
+        }
+        self.adopt_scratch()
+    }
+
+    async fn tend(&self, id: VolumeId) -> Result<(), Error> {
+        let is_held = matches!(self.member.custodian.custody(id), Custody::Hold(_));
+        let volume = self.lock(id).await;
+        volume.thaw().await;
+        let record = volume.record();
+        let Some(manifest) = record.manifest.as_ref().filter(|_| is_held && self.backend.link().fault().is_none())
+        else {
+            return Ok(());
+        };
+        if record.is_joined || record.is_in_doubt || volume.unsaved_files().await?.is_some() {
+            drop(volume);
+            return self.enter(id, Access::Change).await?.save_files().await;
+        }
+        let is_due = self.with_activity(id, |activity| activity.used.is_some_and(|at| at.elapsed() > IDLE));
+        if is_due && !manifest.remote {
+            volume.close_if_idle().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Volume<'_> {
+    /// Thaws the file system if a snapshot has frozen it.
+    pub(crate) async fn thaw(&self) {
+        if self.pool.with_activity(self.id, |activity| activity.is_frozen) {
+            // It fails if the file system is not frozen.
+            let _ = self.export().freeze(false).await;
+            self.pool.with_activity(self.id, |activity| activity.is_frozen = false);
+        }
+    }
+
+    async fn close_if_idle(&self) -> Result<(), Error> {
+        self.pool.note_use(self.id);
+        if !self.pool.member.custodian.is_idle(self.id) {
+            return Ok(());
+        }
+        match self.detach().await {
+            Ok(()) => self.pool.with_activity(self.id, |activity| activity.used = None),
+            Err(Error::Busy { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,181 @@
+//! The volumes of a pool.
+
+use async_trait::async_trait;
+use basalt_model::VolumeId;
+use basalt_model::volume::Custody;
+use basalt_storage::{
+    Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Point, Space, Volumes, disk, filesystem,
+};
+
+use crate::SharedPool;
+use crate::claim::Access;
+use crate::commit::Volume;
+use crate::draft::ORIGIN;
+use crate::manifest::{Manifest, State};
+use crate::records::Record;
+
+impl SharedPool {
+    /// Returns the record of a volume. Unless a claim is due, this waits neither for the storage nor for other calls.
+    pub(crate) async fn look(&self, id: VolumeId) -> Result<Option<Record>, Error> {
+        if self.due_claim(id, Access::Look).is_some() {
+            self.enter(id, Access::Look).await?;
+        }
+        Ok(self.records.get(id))
+    }
+
+    pub(crate) async fn look_at_manifest(&self, id: VolumeId) -> Result<Manifest, Error> {
+        let manifest = self.look(id).await?.and_then(|record| record.manifest);
+        manifest.ok_or_else(|| Error::not_found(format!("volume {id}")))
+    }
+}
+
+impl Volume<'_> {
+    /// Grows a disk in place, even under a running guest.
+    async fn grow_disk(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
+        let (backend, export, image) = (&*self.pool.backend, self.export(), &manifest.current.image);
+        self.pool.check_space().await?;
+        self.check_claim(self.record().epoch).await?;
+        if !manifest.remote {
+            self.attach().await?;
+            let device = export.device();
+            // The daemon grows the image, and learns of its size in no other way.
+            let grow = move || {
+                let file = std::fs::File::options().write(true).open(device)?;
+                if file.metadata()?.len() < size { file.set_len(size) } else { Ok(()) }
+            };
+            self.blocking("grow disk", grow).await?;
+            export.has_grown(size).await?;
+        } else {
+            // An interrupted call may have left it.
+            export.force_close().await?;
+            let is_unused = !backend.has_writer(image).await?;
+            backend.grow_image(image, size).await?;
+            // A guest that runs moves its partition table itself.
+            if is_unused {
+                let extended = match self.export_recorded(image, &[]).await {
+                    Ok(()) => export.has_grown(size).await,
+                    failed => failed,
+                };
+                export.force_close().await.and(extended)?;
+            }
+        }
+        // An interrupted call may have asked for more.
+        let size = backend.image_size(image).await?;
+        self.commit(Manifest { current: State { size, ..manifest.current }, ..manifest }).await?;
+        // The engine reads the size from the disk's description.
+        self.attach().await.map(drop)
+    }
+
+    /// Resizes a file system in a clone, which then replaces it.
+    async fn resize_files(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
+        match self.detach().await {
+            Err(Error::Busy { .. }) => {
+                let why =
+                    "a file system on shared storage cannot be resized while it is in use: stop its instances first";
+                return Err(Error::invalid("size", why));
+            }
+            detached => detached?,
+        }
+        let mut draft = self.draft(manifest.content);
+        self.clone_into(&mut draft, Point::Now).await?;
+        draft.fit(size).await?;
+        let current = draft.seal().await?;
+        self.replace(draft, Manifest { current, ..manifest }).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl Volumes for SharedPool {
+    async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
+        Ok(self.records.all().into_iter().filter_map(|id| Some(self.records.get(id)?.found(id))).collect())
+    }
+
+    async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
+        let record = match self.look(id).await? {
+            // It may be deleted before it was ever used here.
+            None if self.member.custodian.custody(id) == Custody::Delete => {
+                (!self.register(id).keys().await?.is_empty()).then(Record::default)
+            }
+            record => record,
+        };
+        Ok(record.map(|record| record.found(id)))
+    }
+
+    async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
+        let mut build = match self.begin(volume).await? {
+            Ok(build) => build,
+            Err(attached) => return Ok(attached),
+        };
+        match origin {
+            Origin::Empty => {
+                let least = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
+                build.empty(volume.size.or(least)).await?;
+                build.fit(0, ORIGIN).await?;
+            }
+            Origin::Image(fingerprint) => {
+                self.clone_image(fingerprint, &mut build.draft).await?;
+                build.fit(disk::DEFAULT_SIZE, &format!("image {fingerprint}")).await?;
+            }
+        }
+        build.install().await
+    }
+
+    async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
+        let volume = self.enter(id, Access::Open).await?;
+        if volume.record().manifest.is_none() { Ok(None) } else { volume.attach().await.map(Some) }
+    }
+
+    fn limits_files(&self) -> bool {
+        true
+    }
+
+    fn formats_files(&self) -> bool {
+        true
+    }
+
+    async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
+        // Each start asks for the size that the volume has, also before a live migration is committed.
+        let found = self.look_at_manifest(id).await?;
+        let is_new = |size: &u64| found.content == Content::Iso || disk::rounded(*size) != found.current.size;
+        let Some(size) = size.filter(is_new) else { return Ok(()) };
+        let volume = self.enter(id, Access::Change).await?;
+        let (manifest, rounded) = (volume.manifest()?, disk::rounded(size));
+        match manifest.content {
+            Content::Iso => disk::grow(volume.attach().await?.volume(), size),
+            Content::Block if rounded < manifest.current.size => Err(disk::cannot_shrink(manifest.current.size, size)),
+            Content::Block => volume.grow_disk(manifest, rounded).await,
+            Content::Files => volume.resize_files(manifest, rounded).await,
+        }
+    }
+
+    async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
+        self.lock(id).await.destroy().await
+    }
+
+    async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
+        let (State { image, size, .. }, export) = (self.look_at_manifest(id).await?.current, self.export(id));
+        if export.is_mounted() {
+            let directory = export.volume;
+            return Ok(self.backend.blocking("measure volume", move || filesystem::space(&directory)).await?.used);
+        }
+        if let Some(bytes) = self.known_usage(id, &image) {
+            return Ok(bytes);
+        }
+        let bytes = self.backend.image_usage(&image).await?.min(size);
+        self.note_usage(id, image, bytes);
+        Ok(bytes)
+    }
+
+    async fn space(&self) -> Result<Space, Error> {
+        self.measure().await
+    }
+
+    /// Images, and disks of unknown size, are staged there.
+    fn on_state_disk(&self) -> Option<&std::path::Path> {
+        Some(&self.base)
+    }
+
+    async fn fault(&self) -> Result<Option<String>, Error> {
+        Ok(self.backend.link().fault().map(str::to_owned))
+    }
+}
