@@ -16,7 +16,7 @@ join_cluster h3
 on h3 'zfs create -o mountpoint=/export "$(zpool list -H -o name | head -n 1)/nfs"
     printf "[nfsd]\nlease-time=20\ngrace-time=20\n" >/etc/nfs.conf.d/basalt.conf
     echo "/export 10.99.0.0/24(rw,sync,no_root_squash,no_subtree_check)" >/etc/exports
-    systemctl start nfs-server; basalt -q cluster evacuate h3 --force'
+    systemctl start nfs-server; basalt -q cluster evacuate h3'
 
 step "an unsafe mount is refused"
 for host in h1 h2 h3; do
