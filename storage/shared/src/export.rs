@@ -16,10 +16,11 @@ use basalt_runtime::{Invocation, ignore_missing};
 use basalt_storage::{Error, make_directory};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::backend::Backend;
 use crate::link::LONG;
+use crate::manifest::State;
 
 const DAEMON: &str = "qemu-storage-daemon";
 /// How long the daemon may take to close its image.
@@ -43,6 +44,8 @@ pub(crate) enum Source<'a> {
     Writable(&'a str),
     /// An image, or one of its snapshots.
     ReadOnly(&'a str, Option<&'a str>),
+    /// An image that stays unchanged: writes go to a local file.
+    Overlay(&'a State),
 }
 
 pub(crate) fn text(path: &Path) -> String {
@@ -75,11 +78,11 @@ impl Export<'_> {
         self.backend.link().check_reachable()?;
         let made = make_directory(&self.directory, 0o700).and_then(|()| std::fs::write(self.file(), b""));
         made.map_err(|error| self.backend.failed(step, error))?;
-        let (image, snapshot, writable) = match source {
-            Source::Writable(image) => (image, None, true),
-            Source::ReadOnly(image, snapshot) => (image, snapshot, false),
+        let (mut node, writable) = match source {
+            Source::Writable(image) => (self.backend.node(image, None), true),
+            Source::ReadOnly(image, snapshot) => (self.backend.node(image, snapshot), false),
+            Source::Overlay(state) => (self.overlay(state).await?, true),
         };
-        let mut node = self.backend.node(image, snapshot);
         (node["node-name"], node["read-only"]) = ("image".into(), (!writable).into());
         // QEMU inspects its disks after it has dropped its privileges. Only root can open the file.
         let export = json!({
@@ -102,6 +105,16 @@ impl Export<'_> {
             }
             _ => Error::exec(self.backend.place(), step, error),
         })
+    }
+
+    /// Creates an empty overlay on an image, and returns its node.
+    async fn overlay(&self, state: &State) -> Result<Value, Error> {
+        let (file, mut backing) = (text(&self.directory.join("overlay")), self.backend.node(&state.image, None));
+        let create = Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
+        self.backend.on_host("create overlay", create).await?;
+        // A former holder may still have its lock.
+        (backing["read-only"], backing["force-share"]) = (true.into(), true.into());
+        Ok(json!({ "driver": "qcow2", "file": { "driver": "file", "filename": file }, "backing": backing }))
     }
 
     /// Lets users have the device.

@@ -65,11 +65,13 @@ impl SharedPool {
     ) -> Result<TreeView, Error> {
         let scratch = Scratch::new(self);
         let (export, name) = (scratch.export(), snapshot.map(|snapshot| snapshot.name.as_str()));
-        export.start(Source::ReadOnly(&state.image, name)).await?;
+        // Only the file system of a snapshot is certain to have an empty journal.
+        let replays = snapshot.is_none() && state.files.is_none();
+        export.start(if replays { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) }).await?;
         export.publish()?;
         let (directory, device) = (export.volume.clone(), export.device());
         let Some(archive) = &state.files else {
-            export.mount(false).await?;
+            export.mount(replays).await?;
             let root = directory.join(ROOTFS);
             let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
             let view = TreeView::new(directory, map, Some(Box::new(scratch)));

@@ -15,7 +15,6 @@ pub struct Stored {
     /// The lowest epoch under which a claim fences all of its holders and clients.
     pub next_epoch: Epoch,
     pub snapshots: Vec<SnapshotId>,
-    /// Its content. The journal of a file system that was not unmounted is ignored.
     pub view: Result<TreeView, Error>,
 }
 

@@ -301,8 +301,8 @@ fn a_new_cluster_recovers_the_volumes(driver: &str) {
     shell("echo then > /root/note");
     basalt(first, "snapshot create c1 s1");
     shell("echo flushed | tee /root/note > /data/note; sync /root/note /data/note");
-    // Records are written within seconds, and the kernel then writes them from the journal to their places.
-    std::thread::sleep(45 * SECOND);
+    // Records are written within seconds. They are then only in the journal.
+    std::thread::sleep(15 * SECOND);
     for node in &bed.nodes {
         node.lose_power().unwrap();
     }
