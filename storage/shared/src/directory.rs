@@ -109,7 +109,7 @@ impl Backend for Directory {
     async fn prepare(&self, is_new: bool) -> Result<(), Error> {
         self.check_mount().await?;
         let found = match self.marked().await? {
-            None if is_new => self.mark().await?,
+            None if is_new || self.has_images().await? => self.mark().await?,
             found => found,
         };
         match found {

@@ -146,6 +146,9 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     host.try_open().await.unwrap_err();
     assert!(!there.exists(), "a member with volumes creates no new pool");
     std::fs::rename(&away, &there).unwrap();
+    // As in a recovery, on a member that has kept its records.
+    std::fs::remove_file(there.join("owner")).unwrap();
+    host.open().await;
     store.volumes.destroy(id).await.unwrap();
     assert_eq!(bed.files(), [] as [PathBuf; 0]);
     host.remove().await.unwrap();

@@ -93,6 +93,11 @@ impl Directory {
         Ok(found.map(|text| String::from_utf8_lossy(&text).trim_end().to_owned()))
     }
 
+    /// Whether a pool was here. Its marker is removed before a recovery.
+    pub(super) async fn has_images(&self) -> Result<bool, Error> {
+        Ok(self.probe("inspect pool", shell(r#"ls -d "$1/images""#, &[&self.root()])).await?.is_some())
+    }
+
     /// Creates the marker, unless another member is first. Returns its text.
     pub(super) async fn mark(&self) -> Result<Option<String>, Error> {
         let script = r#"mkdir -p "$1/images" "$1/registers"; cd "$1"; printf '%s\n' "$2" >"$3"; sync "$3"
