@@ -7,7 +7,9 @@
 //! ```
 //! The mounts are accessed only by child processes here, because they hang while the storage does.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use basalt_driver::host::process::Process;
 use basalt_runtime::{Invocation, ignore_missing};
 use basalt_storage::{Error, make_directory};
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 
@@ -194,11 +197,18 @@ impl Export<'_> {
 
     /// Whether the daemon has lost its lock, or ext4 has stopped writing after an error. Both are permanent.
     pub(crate) async fn has_failed(&self, is_writable: bool) -> bool {
-        // Opening the file empties the kernel's cache of it. ext4 notices an aborted journal only at its next change.
-        let script = r#"dd if="$0" of=/dev/null count=1 && { touch -ac "$1" || :; }"#;
-        let probe = Invocation::new("sh").args(["-c", script, &text(&self.file()), &text(&self.volume)]).deadline(LONG);
-        self.backend.runner().run(probe).await.is_err_and(|error| error.exit_code().is_some())
-            || mount(&self.volume).is_some_and(|found| is_writable && !found.is_writable)
+        // Opening the file empties the kernel's cache of it.
+        let read = Invocation::new("dd").args([&format!("if={}", text(&self.file())), "of=/dev/null", "count=1"]);
+        if self.backend.runner().run(read.deadline(LONG)).await.is_err_and(|error| error.exit_code().is_some()) {
+            return true;
+        }
+        // Only a change reveals an aborted journal: not all kernels show it in the mount options.
+        let directory = self.volume.clone();
+        let is_aborted = move || {
+            let created = File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory);
+            Ok(created.is_err_and(|error| matches!(Errno::try_from(error), Ok(Errno::EROFS | Errno::EIO))))
+        };
+        is_writable && self.is_mounted() && self.backend.blocking("test volume", is_aborted).await.unwrap_or(false)
     }
 
     pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
@@ -317,7 +327,6 @@ fn mount(path: &Path) -> Option<Mount> {
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {
         let mut fields = line.split(' ');
         let (point, options) = (fields.nth(1)?, fields.nth(1)?);
-        let is_writable = !options.split(',').any(|option| ["ro", "emergency_ro", "shutdown"].contains(&option));
-        (point == escaped).then_some(Mount { is_writable })
+        (point == escaped).then(|| Mount { is_writable: options.starts_with("rw") })
     })
 }
