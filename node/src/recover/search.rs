@@ -100,17 +100,29 @@ impl Search {
         finds
     }
 
-    /// Adds the unknown volumes in shared pools to what this member has found, unless a member still holds them.
-    pub(super) async fn add_shared(&self, view: &ClusterState, finds: &mut BTreeMap<NodeId, Finds>) {
+    /// Adds the unknown volumes in shared pools to what this member has found, unless a member still holds them. Returns
+    /// those with records, which have to be [adopted](Self::adopt) before they are recovered.
+    pub(super) async fn add_shared(&self, view: &ClusterState, finds: &mut BTreeMap<NodeId, Finds>) -> Vec<Find> {
+        let mut added = Vec::new();
         for (name, pool) in self.pools.shared() {
             let held = finds.values().flat_map(|finds| &finds.volumes).filter(|find| find.pool == name);
             let held = held.map(|find| (find.id, find.epoch)).collect();
             let own = finds.entry(self.cluster.standing().me).or_default();
             match unheld(view, (&name, &pool), &held).await {
-                Ok(found) => own.volumes.extend(found),
+                Ok(found) => {
+                    added.extend(found.iter().filter(|find| matches!(find.reported, Reported::Record(_))).cloned());
+                    own.volumes.extend(found);
+                }
                 Err(why) => own.refusals.push(format!("storage pool {name}: {why}")),
             }
         }
+        added
+    }
+
+    /// Makes this member the holder of a shared volume. Otherwise its agent would take it for one that is yet to be created.
+    pub(super) async fn adopt(&self, find: &Find) -> Result<(), StepError> {
+        let pool = self.pools.shared().remove(&find.pool).ok_or("its storage pool was deleted")?;
+        Ok(pool.adopt(find.id, find.epoch).await?)
     }
 
     /// Returns the pools in the state directory that neither the cluster nor the operator names.

@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 use super::execute::execute;
 use super::plan::{Plan, plan};
-use super::search::{Finds, NewPool, Search};
+use super::search::{Find, Finds, NewPool, Search};
 use crate::peer::client::PeerClient;
 
 /// Route of the cluster port.
@@ -123,11 +123,12 @@ impl Recovery {
     /// # Errors
     /// The request is wrong, there is no quorum, or nothing was found while a named pool could not be searched.
     pub async fn look(&self, wanted: &Post) -> Result<Findings, Error> {
-        Ok(findings(&self.plan(wanted).await?))
+        Ok(findings(&self.plan(wanted).await?.0))
     }
 
-    /// Searches the pools of all members, and plans how what they hold comes back.
-    async fn plan(&self, wanted: &Post) -> Result<Plan, Error> {
+    /// Searches the pools of all members, and plans how what they hold comes back. Also returns the shared volumes
+    /// that nobody holds.
+    async fn plan(&self, wanted: &Post) -> Result<(Plan, Vec<Find>), Error> {
         let view = self.search.cluster.linearizable().await;
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
         if !view.initialised() {
@@ -148,14 +149,14 @@ impl Recovery {
             async move { (member.id, self.ask(state, member, named).await) }
         });
         let mut finds: BTreeMap<NodeId, Finds> = join_all(searches).await.into_iter().collect();
-        self.search.add_shared(&view, &mut finds).await;
+        let unheld = self.search.add_shared(&view, &mut finds).await;
         let plan = plan(&self.search.cluster.view(), &finds, wanted.start);
         // An empty result would suggest that the named pools are empty, and can be formatted.
         let is_unsearched = |node| finds.get(node).is_some_and(|finds: &Finds| !finds.refusals.is_empty());
         if plan.volumes.is_empty() && named.keys().any(is_unsearched) {
             return Err(Error::Invalid(format!("not all pools could be searched: {}", plan.notes.join("; "))));
         }
-        Ok(plan)
+        Ok((plan, unheld))
     }
 
     fn named(&self, view: &StateView, pool: &Pool) -> Result<(NodeId, NewPool), Error> {
@@ -227,13 +228,17 @@ impl Recovery {
 
     async fn import_now(&self, wanted: &Post) -> Result<Findings, Error> {
         let _one = self.busy.lock().await;
-        let plan = self.plan(wanted).await?;
+        let (plan, unheld) = self.plan(wanted).await?;
         let findings = findings(&plan);
         if !findings.missing.is_empty() && !wanted.partial {
             return Err(Error::Missing(findings.missing));
         }
         for note in &findings.notes {
             tracing::warn!(%note, "recovery");
+        }
+        for find in &unheld {
+            let failed = |why| Error::Failed(vec![format!("volume {} in pool {}: {why}", find.id, find.pool)]);
+            self.search.adopt(find).await.map_err(failed)?;
         }
         let failures = execute(&*self.search.cluster, plan.steps).await;
         if failures.is_empty() { Ok(findings) } else { Err(Error::Failed(failures)) }

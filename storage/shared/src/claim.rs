@@ -84,7 +84,7 @@ impl SharedPool {
 
 impl Volume<'_> {
     /// Makes this member the holder of the data in the storage. Without any, it leaves no trace.
-    async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
+    pub(crate) async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
         let old = self.record();
         let is_joined = old.is_joined && old.epoch == epoch;
         if !is_joined && old.manifest.is_some() {

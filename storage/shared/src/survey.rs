@@ -1,4 +1,4 @@
-//! Finds volumes whose cluster was lost, without changing them.
+//! Finds volumes whose cluster was lost, and takes them over.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,11 @@ impl SharedPool {
     pub async fn stored_ids(&self) -> Result<BTreeSet<VolumeId>, Error> {
         let id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
         Ok(self.backend.images().await?.iter().filter_map(id).collect())
+    }
+
+    /// Claims a volume that the cluster does not know yet. This member then lists it, like one in a local pool.
+    pub async fn adopt(&self, id: VolumeId, epoch: Epoch) -> Result<(), Error> {
+        Box::pin(self.lock(id).await.claim(epoch)).await
     }
 
     /// Opens a volume for reading. `None` if it was never complete.
