@@ -8,8 +8,6 @@ use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
 use basalt_storage::{Error, Space};
 use serde_json::Value;
 
-use crate::ceph::Ceph;
-use crate::directory::Directory;
 use crate::link::Link;
 use crate::manifest::State;
 
@@ -17,9 +15,27 @@ use crate::manifest::State;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Fence<'a> {
     /// Their addresses are recorded, and the next holder has Ceph refuse them.
-    Blocklist(&'a Ceph),
+    Blocklist(&'a dyn Blocklist),
     /// They lock their file, and the next holder waits until they have ended or the file server has expired them.
-    Locks(&'a Directory),
+    Locks(&'a dyn Locks),
+}
+
+#[async_trait]
+pub(crate) trait Blocklist: Sync + Debug {
+    /// Returns the addresses of the clients that have an image open, or had it in the last 30 seconds without closing it.
+    async fn watchers(&self, image: &str) -> Result<Vec<String>, Error>;
+
+    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the lock.
+    async fn fence_dead(&self, address: &str) -> Result<(), Error>;
+
+    /// Fences clients that may wake up at any time.
+    async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error>;
+}
+
+#[async_trait]
+pub(crate) trait Locks: Sync + Debug {
+    /// Waits until no former holder can write to an image.
+    async fn await_writers(&self, image: &str) -> Result<(), Error>;
 }
 
 /// The storage of one pool. A missing image or key is [`Error::NotFound`], except that removing it is a success.

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub(crate) use settings::Settings;
 
-use crate::backend::{Backend, Fence};
+use crate::backend::{Backend, Blocklist, Fence};
 use crate::link::{LONG, Link, Outage};
 use crate::manifest::State;
 

@@ -36,7 +36,7 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
     }
 }
 
-async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, patience: Duration) -> io::Result<()> {
+async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Duration) -> io::Result<()> {
     let base = pool.canonicalize()?;
     let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
     let found = daemons(&directory)?;
@@ -44,13 +44,13 @@ async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, patience: Du
         // Without its mount point, writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
         // Not a deadline of the command, which cannot be killed while the storage hangs.
-        let unmounted = timeout(patience, runner.run(Invocation::new("sh").args(["-c", script, &text(&volume)]))).await;
+        let unmounted = timeout(limit, runner.run(Invocation::new("sh").args(["-c", script, &text(&volume)]))).await;
         if !matches!(unmounted, Ok(Ok(_))) {
             tracing::warn!(volume = %id, "closing a volume that cannot be unmounted");
         }
     }
     for daemon in found {
-        if !daemon.terminate(patience).await? {
+        if !daemon.terminate(limit).await? {
             daemon.kill()?;
         }
     }

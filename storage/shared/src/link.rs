@@ -14,7 +14,7 @@ pub(crate) const LONG: Duration = Duration::from_secs(24 * 3600);
 /// Number of calls of each kind that run at once.
 const AT_ONCE: usize = 8;
 
-/// What users are told while the storage does not respond.
+/// What is reported while the storage does not respond.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outage {
     pub(crate) fault: &'static str,

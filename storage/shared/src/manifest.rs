@@ -4,8 +4,6 @@ use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::{Content, Error, Guid, Point};
 use serde::{Deserialize, Serialize};
 
-use crate::register::{Entry, Key};
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// The volume's stamp.
@@ -52,10 +50,6 @@ pub(crate) struct Snapshot {
 impl Archive {
     pub(crate) fn new(epoch: Epoch) -> Self {
         Archive(epoch, crate::unique())
-    }
-
-    pub(crate) fn key(&self) -> Key {
-        Key { epoch: self.0, entry: Entry::Files(self.1.clone()) }
     }
 }
 

@@ -10,7 +10,7 @@ use basalt_model::{Epoch, NodeId};
 use basalt_storage::Error;
 
 use crate::backend::Backend;
-use crate::manifest::Manifest;
+use crate::manifest::{Archive, Manifest};
 
 /// A key. Each is written by one member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +77,12 @@ impl Key {
             Entry::Client(_, address) => Some(address),
             Entry::Manifest(_) | Entry::Holder(_) | Entry::Files(_) => None,
         }
+    }
+}
+
+impl Archive {
+    pub(crate) fn key(&self) -> Key {
+        Key { epoch: self.0, entry: Entry::Files(self.1.clone()) }
     }
 }
 

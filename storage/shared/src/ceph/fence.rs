@@ -1,20 +1,40 @@
 //! Ceph's blocklist, which is the only fence: a client that has lost its lock or its watch still writes when it wakes up.
 
+use async_trait::async_trait;
 use basalt_storage::{Error, filesystem};
+use serde::Deserialize;
 
 use super::Ceph;
+use crate::backend::Blocklist;
 
 const HOUR: i64 = 3600;
 const YEAR: i64 = 31_556_952;
 
-impl Ceph {
-    /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the lock.
-    pub(crate) async fn fence_dead(&self, address: &str) -> Result<(), Error> {
+#[derive(Deserialize)]
+struct Status {
+    watchers: Vec<Watcher>,
+}
+
+#[derive(Deserialize)]
+struct Watcher {
+    address: String,
+}
+
+#[async_trait]
+impl Blocklist for Ceph {
+    async fn watchers(&self, image: &str) -> Result<Vec<String>, Error> {
+        let step = "list clients";
+        let Some(json) = self.run_if_exists(step, self.rbd(&["status", image, "--format=json"])).await? else {
+            return Ok(Vec::new());
+        };
+        Ok(self.link.parse::<Status>(step, &json)?.watchers.into_iter().map(|watcher| watcher.address).collect())
+    }
+
+    async fn fence_dead(&self, address: &str) -> Result<(), Error> {
         self.blocklist(address, HOUR).await
     }
 
-    /// Fences clients that may wake up at any time.
-    pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
+    async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
         if addresses.is_empty() {
             return Ok(());
         }
@@ -36,7 +56,9 @@ impl Ceph {
         }
         Ok(())
     }
+}
 
+impl Ceph {
     /// Replaces a short entry: adding it again does not extend it.
     async fn prolong(&self, address: &str) -> Result<(), Error> {
         // `profile rbd` may only add entries.

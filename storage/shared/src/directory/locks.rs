@@ -5,14 +5,16 @@
 
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use basalt_runtime::{Backoff, chain};
 use basalt_storage::Error;
 use serde_json::json;
 
 use super::{Directory, file};
+use crate::backend::Locks;
 
 /// How long a claim waits for the lock. The default lease of a Linux NFS server is 90 seconds.
-const PATIENCE: Duration = Duration::from_secs(120);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// Opening a file can take a whole lease too, if the server has delegated it to a host that is lost.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(200);
 
@@ -28,9 +30,11 @@ impl Directory {
             tested => tested.map(|_| false),
         }
     }
+}
 
-    /// Waits until no former holder can write to an image.
-    pub(crate) async fn await_writers(&self, image: &str) -> Result<(), Error> {
+#[async_trait]
+impl Locks for Directory {
+    async fn await_writers(&self, image: &str) -> Result<(), Error> {
         // With other options, locks prove nothing.
         self.check_mount().await?;
         let (begun, mut backoff) = (Instant::now(), Backoff::new(Duration::from_millis(100), Duration::from_secs(2)));
@@ -38,7 +42,7 @@ impl Directory {
             match self.is_locked(image).await {
                 // A volume without its image can still be restored or deleted.
                 Ok(false) | Err(Error::NotFound { .. }) => return Ok(()),
-                Ok(true) if begun.elapsed() < PATIENCE => tokio::time::sleep(backoff.next_delay()).await,
+                Ok(true) if begun.elapsed() < LOCK_TIMEOUT => tokio::time::sleep(backoff.next_delay()).await,
                 Ok(true) => {
                     let why = "its former holder still has a lock on it: turn that host off, or disconnect it from the \
                                file server";
