@@ -121,6 +121,11 @@ impl Search {
 
     /// Makes this member the holder of a shared volume. Otherwise its agent would take it for one that is yet to be created.
     pub(super) async fn adopt(&self, find: &Find) -> Result<(), StepError> {
+        // If it was created during the search, a claim would fence its guest.
+        let fresh = self.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+        if fresh.may_remove(find.id, Epoch::default()) {
+            return Ok(());
+        }
         let pool = self.pools.shared().remove(&find.pool).ok_or("its storage pool was deleted")?;
         Ok(pool.adopt(find.id, find.epoch).await?)
     }
