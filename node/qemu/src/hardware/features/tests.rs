@@ -120,12 +120,12 @@ async fn qemu_creates_exactly_the_chosen_cpu() {
     for (accelerator, model) in [("tcg", "max")].into_iter().chain(has_kvm.then_some(("kvm", "host"))) {
         let qemu = Expander { runner: &HostRunner, qemu: &program, accelerator };
         let host = HostCpu::query(qemu, model).await.unwrap();
-        let flags: Features = [("umip".to_owned(), true), ("cx16".to_owned(), false)].into();
+        let flags: Features = [("lahf-lm".to_owned(), true), ("cx16".to_owned(), false)].into();
         let defined = qemu.features("kvm64", &flags).await.unwrap();
         let vm = with(Baseline { flags, ..Baseline::default() });
         let cpu = host.at_boot(&host.processor, (&vm, GIB), Some(&defined)).unwrap();
         let has = |name: &str| cpu.features.contains(name);
-        assert!(has("sse2") && has("umip") && !has("cx16") && !has("clflushopt"), "{cpu}");
+        assert!(has("sse2") && has("lahf-lm") && !has("cx16") && !has("clflushopt"), "{cpu}");
         let option = format!("{model}{}", host.options(&host.processor, &cpu));
         assert_eq!(created(qemu, &option, &host.names).await.unwrap(), cpu.features, "{accelerator}");
         if host.model.features.contains("npt") {
