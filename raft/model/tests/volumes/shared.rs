@@ -7,7 +7,7 @@ use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Custody, CustomVolume};
 use basalt_model::{Command, Epoch, NodeId, Timestamp, VolumeId, testing};
 
-use super::world::{A, B, World, create, id, mount, pool, profile, run, shot, volume};
+use super::world::{A, B, World, create, id, mount, pool, profile, run, shot, update, volume};
 
 /// Pool `p` is shared, and has the volume `data` with a snapshot. `b` is on the second member.
 fn shared() -> World {
@@ -116,4 +116,17 @@ fn a_group_with_a_local_volume_does_not_fail_over() {
     world.ok(world.attach("a", Some(&[("type", "disk"), ("path", "/mnt"), ("pool", "q"), ("source", "local")])));
     assert!(world.0.stays_with_member(world.get("a")).unwrap().contains("only some of its volumes"));
     assert_eq!(world.0.successors_of(world.get("a")), []);
+}
+
+#[test]
+fn a_file_system_only_grows_and_only_while_it_is_not_in_use() {
+    let mut world = shared();
+    let refusal = |world: &mut World, size| world.refused(update(1, &[("size", size)])).to_string();
+    assert!(refusal(&mut world, "1GiB").contains("cannot shrink"), "it has the default size");
+    world.ok(update(1, &[("size", "20GiB")]));
+    assert!(refusal(&mut world, "15GiB").contains("cannot shrink"));
+    world.ok(world.attach("a", Some(&mount("data"))));
+    world.ok(run("a", Intent::Running));
+    assert!(refusal(&mut world, "30GiB").contains("in use: stop a"));
+    world.ok(update(1, &[("size", "20GiB"), ("user.note", "other keys can change")]));
 }
