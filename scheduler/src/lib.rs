@@ -53,4 +53,4 @@ pub use request::Request;
 pub use reserve::shortages;
 pub use score::Score;
 pub use standby::{Standbys, standbys};
-pub use takeover::successors;
+pub use takeover::{shared_copies, successors};

@@ -20,6 +20,13 @@ use crate::{Request, filter, group};
 /// Copies whose ages differ by less than so many seconds are as good as each other.
 const SIMILAR: u64 = 30;
 
+/// Returns the entries of `copies` for instances on shared storage, whose present data all other members have.
+pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+    let shared = lost.iter().filter(|lost| view.needs_no_copy(lost)).flat_map(|lost| view.group_of(lost).instances);
+    let copies = |instance| view.successors_of(instance).into_iter().map(|node| (node, 0)).collect();
+    shared.map(|instance| (instance.id, copies(instance))).collect()
+}
+
 /// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first,
 /// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds.
 pub fn successors(

@@ -190,11 +190,9 @@ impl Failover {
 
     /// Returns the members that have the data of the `lost` instances and their groups, with its age in seconds.
     async fn copies(&self, view: &StateView, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        let (shared, local): (Vec<&Instance>, Vec<&Instance>) = lost.iter().partition(|lost| view.needs_no_copy(lost));
-        let mut copies = if local.is_empty() { BTreeMap::new() } else { self.standbys.copies().await };
-        for instance in shared.into_iter().flat_map(|lost| view.group_of(lost).instances) {
-            copies.insert(instance.id, view.successors_of(instance).into_iter().map(|node| (node, 0)).collect());
-        }
+        let are_shared = lost.iter().all(|lost| view.needs_no_copy(lost));
+        let mut copies = if are_shared { BTreeMap::new() } else { self.standbys.copies().await };
+        copies.extend(basalt_scheduler::shared_copies(view, lost));
         copies
     }
 

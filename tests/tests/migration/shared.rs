@@ -130,6 +130,9 @@ fn a_container_lives_moves_and_outlives_its_frozen_member(driver: &str) {
     incus("storage volume create default data size=32MiB");
     incus("storage volume attach default data c1 /data");
     exec(&cli, "c1", "echo moved | tee /root/note > /data/note");
+    let plan = |line: &str| serde_json::from_str::<serde_json::Value>(&basalt(first, line)).unwrap();
+    assert_eq!(plan(&format!("move c1 --target {} --plan --format json", second.name))["size"], 0);
+    assert_ne!(plan(&format!("cluster fence {} --format json", first.name))[0]["to"].as_str().unwrap(), "");
     incus("stop c1 --force");
     incus(&format!("move c1 --target {}", second.name));
     incus("start c1");

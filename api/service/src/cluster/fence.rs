@@ -55,8 +55,9 @@ pub(crate) async fn act(call: Call, member: Member) -> Outcome {
 /// Not all members are upgraded.
 pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
     check_level(&call.view)?;
-    let copies = call.ports.telemetry.standby_copies().await;
+    let mut copies = call.ports.telemetry.standby_copies().await;
     let lost: Vec<&Instance> = call.view.living_on(member.id).collect();
+    copies.extend(basalt_scheduler::shared_copies(&call.view, &lost));
     let successors = basalt_scheduler::successors(&call.view, &call.loads(), &lost, &copies);
     let fate = |(id, successor): (_, Result<_, String>)| match successor {
         Ok(to) => Fate { id, to: Some(to), why: None },

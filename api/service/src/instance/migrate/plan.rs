@@ -44,7 +44,7 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     outcome::shown(sized(&call, moved, plan, Instant::now() + MEASURING).await)
 }
 
-/// Gives plans the bytes that their moves would send. A shared volume counts once.
+/// Gives plans the bytes that their moves would send. A volume with several users counts once.
 pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
     let (mut counted, mut pending, deadline) = (BTreeSet::new(), Vec::new(), Instant::now() + MEASURING);
     for (instance, plan) in plans {
@@ -79,8 +79,11 @@ async fn sized(call: &Call, moved: Moved<'_>, plan: wire::Plan, deadline: Instan
         // Attached volumes keep their pools.
         volumes.clear();
     }
+    // A volume that stays in a shared pool is not sent.
+    let stays = call.view.is_shared_pool(&pool) && call.view.pool_of(root).as_ref() == Some(&pool);
+    volumes.retain(|volume| !call.view.is_shared_pool(&volume.pool));
     let estimate = async {
-        let mut bytes = call.ports.volumes.bytes_to_move(root, (to, &pool)).await?;
+        let mut bytes = if stays { 0 } else { call.ports.volumes.bytes_to_move(root, (to, &pool)).await? };
         for volume in volumes {
             bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, (to, &volume.pool)).await?);
         }
