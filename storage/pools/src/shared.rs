@@ -89,7 +89,8 @@ impl DiskClients for SharedPools {
 fn member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
     let node = cluster.standing().me;
     let custodian = Arc::new(State { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
-    Member { cluster: cluster.view().cluster_id, node, custodian, conf: std::env::var("CEPH_CONF").ok() }
+    let may_map = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
+    Member { cluster: cluster.view().cluster_id, node, custodian, conf: std::env::var("CEPH_CONF").ok(), may_map }
 }
 
 /// Answers the driver from the replicated state.
@@ -115,6 +116,12 @@ impl Custodian for State {
     fn can_release(&self, node: NodeId) -> bool {
         let view = self.cluster.view();
         view.online(node) && view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(node))
+    }
+
+    fn is_open_elsewhere(&self) -> bool {
+        let view = self.cluster.view();
+        let is_open = |node: &NodeId| view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(*node));
+        view.members.keys().any(|node| *node != self.node && is_open(node))
     }
 
     fn is_idle(&self, id: VolumeId) -> bool {

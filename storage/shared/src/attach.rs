@@ -94,7 +94,10 @@ impl Volume<'_> {
 
     /// Exports an image for writing. `before` are its present watchers.
     pub(crate) async fn export_recorded(&self, image: &str, before: &[String]) -> Result<(), Error> {
-        self.export().start(Source::Writable(image)).await?;
+        // A disk stays a file, which grows when it is truncated.
+        if self.manifest()?.is_disk() || !self.export().map(image).await? {
+            self.export().start(Source::Writable(image)).await?;
+        }
         self.record_clients(before).await?;
         self.export().publish()
     }

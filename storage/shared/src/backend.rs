@@ -38,6 +38,12 @@ pub(crate) trait Locks: Sync + Debug {
     async fn await_writers(&self, image: &str) -> Result<(), Error>;
 }
 
+#[async_trait]
+pub(crate) trait KernelClient: Sync + Debug {
+    /// Makes an image a block device with a client address of its own, and returns its path.
+    async fn map(&self, image: &str) -> Result<String, Error>;
+}
+
 /// The storage of one pool. A missing image or key is [`Error::NotFound`], except that removing it is a success.
 #[async_trait]
 pub(crate) trait Backend: Send + Sync + Debug {
@@ -45,10 +51,12 @@ pub(crate) trait Backend: Send + Sync + Debug {
 
     fn fence(&self) -> Fence<'_>;
 
+    fn kernel_client(&self) -> Option<&dyn KernelClient>;
+
     /// Returns QEMU's block node for an image or one of its snapshots, without its name.
     fn node(&self, image: &str, snapshot: Option<&str>) -> Value;
 
-    /// Checks that the storage is this pool's. If it `is_new` to this member, it may be taken.
+    /// Checks that the storage is this pool's. If the pool `is_new`, its storage may be taken.
     async fn prepare(&self, is_new: bool) -> Result<(), Error>;
 
     /// Whether the storage has this pool's marker.

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub(crate) use settings::Settings;
 
-use crate::backend::{Backend, Blocklist, Fence};
+use crate::backend::{Backend, Blocklist, Fence, KernelClient};
 use crate::link::{LONG, Link, Outage};
 use crate::manifest::State;
 
@@ -52,6 +52,10 @@ impl Backend for Ceph {
 
     fn fence(&self) -> Fence<'_> {
         Fence::Blocklist(self)
+    }
+
+    fn kernel_client(&self) -> Option<&dyn KernelClient> {
+        self.settings.may_map.then_some(self)
     }
 
     fn node(&self, image: &str, snapshot: Option<&str>) -> Value {

@@ -22,7 +22,7 @@ use basalt_runtime::{CommandRunner, Invocation, chain};
 use basalt_storage::{Error, Space, StorageHost};
 use serde_json::{Value, json};
 
-use crate::backend::{Backend, Fence, foreign};
+use crate::backend::{Backend, Fence, KernelClient, foreign};
 use crate::link::{LONG, Link, Outage};
 use crate::manifest::State;
 use crate::unique;
@@ -98,11 +98,17 @@ impl Backend for Directory {
         Fence::Locks(self)
     }
 
+    fn kernel_client(&self) -> Option<&dyn KernelClient> {
+        None
+    }
+
     fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
         json!({
             "driver": "file", "filename": format!("{}/{}", self.root(), file(image, snapshot)), "locking": "on",
             // In a live migration, two hosts have the file open.
             "cache": { "direct": true }, "discard": "unmap",
+            // A part of the fence: see `locks`.
+            "aio": "io_uring",
         })
     }
 

@@ -10,7 +10,9 @@ use basalt_storage::StorageHost;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::export::{daemons, is_mount, text};
+use crate::export::{BUSY_PAUSE, daemons, text};
+use crate::mapping::Mapping;
+use crate::mount::is_mount;
 
 /// How long flushing, and then closing, may take when the lease has ended, and when the host shuts down.
 const AT_LEASE_END: Duration = Duration::from_secs(2);
@@ -39,8 +41,8 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
 async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Duration) -> io::Result<()> {
     let base = pool.canonicalize()?;
     let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
-    let found = daemons(&directory)?;
-    if !found.is_empty() && is_mount(&volume) {
+    let (found, mapping) = (daemons(&directory)?, Mapping(&directory));
+    if (!found.is_empty() || mapping.device().is_some()) && is_mount(&volume) {
         // Without its mount point, writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
         // Not a deadline of the command, which cannot be killed while the storage hangs.
@@ -53,6 +55,15 @@ async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Durat
         if !daemon.terminate(limit).await? {
             daemon.kill()?;
         }
+    }
+    let unmap = async {
+        while matches!(mapping.unmap(runner, false).await, Ok(false)) {
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+    };
+    // The next holder fences a mapping that stays.
+    if timeout(limit, unmap).await.is_err() || mapping.find().is_some() {
+        tracing::warn!(volume = %id, "cannot unmap a volume");
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! An image as a file on this host, which `qemu-storage-daemon` serves through FUSE, and the ext4 on it.
+//! An image as a file on this host, which `qemu-storage-daemon` serves through FUSE, or as a [`Mapping`].
 //!
 //! ```text
 //!   <directory>/export   the FUSE mount
 //!               pid      of the daemon, which outlives the agent
-//!               device   a link to `export`, once it may be used
+//!               device   a link to `export`, once that or the mapping may be used
 //! ```
 //! The mounts are accessed only by child processes here, because they hang while the storage does.
 
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
-use basalt_runtime::{Invocation, ignore_missing};
+use basalt_runtime::{Invocation, chain, ignore_missing};
 use basalt_storage::{Error, make_directory};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -24,14 +24,16 @@ use serde_json::{Value, json};
 use crate::backend::Backend;
 use crate::link::LONG;
 use crate::manifest::State;
+use crate::mapping::Mapping;
+use crate::mount::{Mount, is_mount, mount};
 
 const DAEMON: &str = "qemu-storage-daemon";
 /// How long the daemon may take to close its image.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
-/// A loop device releases its file a moment after it was unmounted.
+/// A device is released a moment after it was unmounted.
 const BUSY_ATTEMPTS: usize = 50;
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct Export<'a> {
@@ -56,7 +58,7 @@ pub(crate) fn text(path: &Path) -> String {
 }
 
 impl Export<'_> {
-    fn file(&self) -> PathBuf {
+    pub(crate) fn file(&self) -> PathBuf {
         self.directory.join("export")
     }
 
@@ -65,14 +67,34 @@ impl Export<'_> {
         self.directory.join("device")
     }
 
+    pub(crate) fn mapping(&self) -> Mapping<'_> {
+        Mapping(&self.directory)
+    }
+
     /// Whether the device can be used.
     pub(crate) fn is_up(&self) -> bool {
         let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
-        self.device().is_symlink() && pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file())
+        let is_served = || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file());
+        self.device().is_symlink() && (self.mapping().device().is_some() || is_served())
     }
 
-    pub(crate) fn is_mounted(&self) -> bool {
-        is_mount(&self.volume)
+    /// Maps an image, and returns whether the kernel can do that. The export must be closed.
+    pub(crate) async fn map(&self, image: &str) -> Result<bool, Error> {
+        let Some(client) = self.backend.kernel_client() else { return Ok(false) };
+        let failed = |error| self.backend.failed("map image", error);
+        make_directory(&self.directory, 0o700).and_then(|()| self.mapping().begin(image)).map_err(failed)?;
+        match client.map(image).await {
+            Ok(device) => self.mapping().complete(&device).map(|()| true).map_err(failed),
+            Err(error) => {
+                tracing::warn!(image, error = chain(&error), "cannot use the kernel's RBD client; using FUSE instead");
+                self.unmap(true).await.map(|_| false)
+            }
+        }
+    }
+
+    async fn unmap(&self, is_forced: bool) -> Result<bool, Error> {
+        let unmapped = self.mapping().unmap(self.backend.runner(), is_forced).await;
+        unmapped.map_err(|error| Error::exec(self.backend.place(), "unmap image", error))
     }
 
     /// Starts the daemon. The export must be closed.
@@ -125,80 +147,21 @@ impl Export<'_> {
         std::os::unix::fs::symlink("export", self.device()).map_err(|error| self.backend.failed("export image", error))
     }
 
-    /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
-    pub(crate) async fn format(&self) -> Result<(), Error> {
-        // The parameters of a large file system, as it may grow.
-        let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
-            "-E",
-            "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
-            &text(&self.file()),
-        ]);
-        self.backend.on_host("create file system", command.deadline(LONG)).await
-    }
-
-    /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
-    pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
-        let (step, file) = ("grow file system", text(&self.file()));
-        match self.backend.runner().run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG)).await {
-            // 1: it has corrected something, such as files that were deleted while they were open.
-            Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
-            Ok(_) | Err(_) => {}
-        }
-        self.backend.on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG)).await
-    }
-
-    pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
-        let step = "mount file system";
-        make_directory(&self.volume, 0o700).map_err(|error| self.backend.failed(step, error))?;
-        // Snapshots are taken of frozen file systems, whose journals are empty.
-        let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
-        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other pools.
-        // Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
-        let read_only = (!writable).then_some("--read-only");
-        let command = Invocation::new("losetup").args(read_only).args(["--find", "--show", &text(&self.file())]);
-        let output =
-            self.backend.runner().run(command).await.map_err(|error| Error::exec(self.backend.place(), step, error))?;
-        let device = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let command = Invocation::new("mount").args(["-t", "ext4", "-o", options, &device, &text(&self.volume)]);
-        let mounted = self.backend.on_host(step, command.deadline(LONG)).await;
-        mounted.and(self.release_loop_devices().await)?;
-        if !writable {
-            return Ok(());
-        }
-        // Streams and backups would take it for a part of the volume. A full one stays.
-        let found = self.volume.join("lost+found");
-        self.backend
-            .blocking(step, move || {
-                let _ = std::fs::remove_dir(found);
-                Ok(())
-            })
-            .await
-    }
-
-    /// Has the kernel remove the export's loop devices as soon as nothing uses them.
-    async fn release_loop_devices(&self) -> Result<(), Error> {
-        let step = "release loop device";
-        for device in std::fs::read_dir("/sys/block").map_err(|error| self.backend.failed(step, error))?.flatten() {
-            let read = |name| std::fs::read_to_string(device.path().join("loop").join(name)).unwrap_or_default();
-            if read("backing_file").trim_end() == text(&self.file()) && read("autoclear").trim_end() == "0" {
-                let device = text(&Path::new("/dev").join(device.file_name()));
-                self.backend.on_host(step, Invocation::new("losetup").args(["--detach", &device])).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Writes what the host has cached of the file system or the device.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
-        let args =
-            if self.is_mounted() { ["-f".into(), text(&self.volume)] } else { ["--".into(), text(&self.file())] };
+        let device = self.mapping().device().unwrap_or_else(|| self.file());
+        let args = if self.is_mounted() { ["-f".into(), text(&self.volume)] } else { ["--".into(), text(&device)] };
         self.backend.on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG)).await
     }
 
-    /// Whether the daemon has lost its lock, or ext4 has stopped writing after an error. Both are permanent.
+    /// Whether the client is fenced or has lost its lock, or ext4 has stopped writing after an error. Both are permanent.
     pub(crate) async fn has_failed(&self, is_writable: bool) -> bool {
-        // Opening the file empties the kernel's cache of it.
-        let read = Invocation::new("dd").args([&format!("if={}", text(&self.file())), "of=/dev/null", "count=1"]);
+        let (device, flag) = match self.mapping().device() {
+            Some(device) => (device, Some("iflag=direct")),
+            // Opening the file empties the kernel's cache of it.
+            None => (self.file(), None),
+        };
+        let read = Invocation::new("dd").args([&format!("if={}", text(&device)), "of=/dev/null", "count=1"]).args(flag);
         if self.backend.runner().run(read.deadline(LONG)).await.is_err_and(|error| error.exit_code().is_some()) {
             return true;
         }
@@ -211,22 +174,6 @@ impl Export<'_> {
         is_writable && self.is_mounted() && self.backend.blocking("test volume", is_aborted).await.unwrap_or(false)
     }
 
-    pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
-        let option = if is_frozen { "--freeze" } else { "--unfreeze" };
-        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG);
-        self.backend.on_host("freeze or thaw file system", command).await
-    }
-
-    async fn unmount(&self, options: &[&str]) -> Result<(), Error> {
-        if !self.is_mounted() {
-            return Ok(());
-        }
-        let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
-        self.backend.on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG)).await?;
-        // This also removes the mount from other namespaces, and makes writes through an old path fail.
-        std::fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
-    }
-
     /// Closes the export. If anything on this host still uses it, that is [`Error::Busy`], and it stays as it is.
     pub(crate) async fn close(&self) -> Result<(), Error> {
         let mounted = mount(&self.volume);
@@ -234,7 +181,7 @@ impl Export<'_> {
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
         for _ in 0..BUSY_ATTEMPTS {
-            if umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW) != Err(Errno::EBUSY) {
+            if self.unmap(false).await? && umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW) != Err(Errno::EBUSY) {
                 return self.stop().await;
             }
             tokio::time::sleep(BUSY_PAUSE).await;
@@ -266,7 +213,8 @@ impl Export<'_> {
         for daemon in daemons(&self.directory).map_err(|error| self.backend.failed("close image", error))? {
             daemon.kill().map_err(|error| self.backend.failed("close image", error))?;
         }
-        self.force_close().await
+        // Nothing ends the writes of a mapping.
+        tokio::time::timeout(CLOSE_TIMEOUT, self.force_close()).await.unwrap_or_else(|_| Err(waiting()))
     }
 
     async fn stop(&self) -> Result<(), Error> {
@@ -275,6 +223,9 @@ impl Export<'_> {
             return Ok(());
         }
         ignore_missing(std::fs::remove_file(self.device())).map_err(failed)?;
+        if !self.unmap(true).await? {
+            return Err(waiting());
+        }
         for daemon in daemons(&self.directory).map_err(failed)? {
             if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(failed)? {
                 daemon.kill().map_err(failed)?;
@@ -297,6 +248,10 @@ impl Export<'_> {
     }
 }
 
+fn waiting() -> Error {
+    Error::Busy { what: "the volume".into(), why: "its device still waits for the storage".into() }
+}
+
 fn pid_option(directory: &Path) -> String {
     format!("--pidfile={}", directory.join("pid").display())
 }
@@ -310,23 +265,4 @@ fn is_daemon(directory: &Path, pid: u32) -> bool {
 pub(crate) fn daemons(directory: &Path) -> io::Result<Vec<Process>> {
     let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())
-}
-
-pub(crate) fn is_mount(path: &Path) -> bool {
-    mount(path).is_some()
-}
-
-struct Mount {
-    is_writable: bool,
-}
-
-/// Returns what is mounted at a path, without accessing it.
-fn mount(path: &Path) -> Option<Mount> {
-    let escaped = text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
-    let mounts = std::fs::read("/proc/self/mounts").ok()?;
-    String::from_utf8_lossy(&mounts).lines().find_map(|line| {
-        let mut fields = line.split(' ');
-        let (point, options) = (fields.nth(1)?, fields.nth(1)?);
-        (point == escaped).then(|| Mount { is_writable: options.starts_with("rw") })
-    })
 }

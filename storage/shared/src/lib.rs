@@ -6,7 +6,7 @@
 //!               img.<fingerprint>      the same for an unpacked image
 //!   on a host   records/<id>.json      the volumes that this member holds, with their manifests
 //!               volumes/<id>/          a mounted ext4, or the small files of a disk
-//!               devices/<id>/          the export of the current image, or its description for QEMU
+//!               devices/<id>/          the export or mapping of the current image, or its description for QEMU
 //!               tmp/<n>/               the same for an image that is being built or viewed
 //! ```
 //!
@@ -34,6 +34,8 @@ mod files;
 mod images;
 mod link;
 mod manifest;
+mod mapping;
+mod mount;
 mod records;
 mod register;
 mod scratch;
@@ -74,6 +76,9 @@ pub trait Custodian: Send + Sync + Debug {
     /// Whether another member can be expected to release its volumes by itself.
     fn can_release(&self, node: NodeId) -> bool;
 
+    /// Whether another member has opened the pool, which then has its marker.
+    fn is_open_elsewhere(&self) -> bool;
+
     /// Whether no guest runs with the volume, or is about to.
     fn is_idle(&self, id: VolumeId) -> bool;
 }
@@ -86,6 +91,8 @@ pub struct Member {
     pub custodian: Arc<dyn Custodian>,
     /// A configuration file in place of that of the default Ceph cluster.
     pub conf: Option<String>,
+    /// Whether file systems on Ceph may use the kernel's RBD client.
+    pub may_map: bool,
 }
 
 /// An open pool. A process must have only one for each directory.
@@ -111,7 +118,8 @@ impl SharedPool {
         let (backend, directory) = (settings.backend(host), host.pool_dir(&settings.name));
         let records =
             Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
-        backend.prepare(records.all().is_empty()).await?;
+        // A member that has mounted another export must not begin a second pool there.
+        backend.prepare(records.all().is_empty() && !member.custodian.is_open_elsewhere()).await?;
         let prepare = move || {
             // Guests with other ids pass through `volumes`.
             for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {

@@ -12,6 +12,7 @@ use basalt_storage::Error;
 
 use crate::claim::Access;
 use crate::commit::Volume;
+use crate::export::Export;
 use crate::{SharedPool, lock};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -78,8 +79,8 @@ impl SharedPool {
 
     /// Takes over what an earlier process has left, which may have been killed during a snapshot.
     pub(crate) fn adopt_leftovers(&self) -> Result<(), Error> {
-        for id in self.records.all().into_iter().filter(|id| self.export(*id).is_up() || self.export(*id).is_mounted())
-        {
+        let is_open = |export: Export<'_>| export.is_up() || export.is_mounted() || export.mapping().find().is_some();
+        for id in self.records.all().into_iter().filter(|id| is_open(self.export(*id))) {
             self.note_use(id);
             if self.export(id).is_mounted() {
                 self.note_frozen(id);

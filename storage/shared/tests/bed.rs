@@ -35,7 +35,9 @@ impl Hosts {
         let member = MemberName::new(format!("n{node}")).unwrap();
         let storage = StorageHost { state_dir, runner: runner.clone(), member, engine: None };
         let (script, conf) = (Arc::new(Script::default()), self.conf.clone());
-        let member = Member { cluster: Uuid::from_u128(1), node: NodeId(node), custodian: script.clone(), conf };
+        // All members share one kernel, in which a mapping would outlive the test's Ceph.
+        let (custodian, may_map) = (script.clone(), false);
+        let member = Member { cluster: Uuid::from_u128(1), node: NodeId(node), custodian, conf, may_map };
         Host { storage, member, kind: self.kind, config: self.config.clone(), script, runner }
     }
 }
@@ -133,6 +135,10 @@ impl Custodian for Script {
     }
 
     fn can_release(&self, _: NodeId) -> bool {
+        self.others_are_online.load(Ordering::SeqCst)
+    }
+
+    fn is_open_elsewhere(&self) -> bool {
         self.others_are_online.load(Ordering::SeqCst)
     }
 

@@ -1,6 +1,8 @@
 //! The driver `shared`, in a local directory, whose locks are real too, or below `BASALT_SHARED_SOURCE`.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use basalt_facility::{missing_exports, require};
@@ -9,7 +11,7 @@ use basalt_model::volume::Custody;
 use basalt_model::{Epoch, SnapshotId};
 use basalt_runtime::chain;
 use basalt_storage::testing::{self, Subject, make_files};
-use basalt_storage::{Error, ErrorKind, Origin, Store};
+use basalt_storage::{Accounting, Error, ErrorKind, Origin, Store};
 use uuid::Uuid;
 
 use crate::bed::{Host, Hosts, disk, held_disk, id, read, signal, write};
@@ -119,6 +121,21 @@ async fn a_claim_is_completed_after_a_crash_at_any_step() {
     }
 }
 
+/// Two instances of one ext4 would overwrite each other's metadata.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_system_that_a_container_has_is_not_mounted_a_second_time() {
+    require!(missing_exports());
+    let (bed, id) = (Bed::new(), id());
+    let store = bed.host(1).open().await;
+    let root = make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap().path;
+    let container = bed.hosts.directory.path().join("container");
+    std::fs::create_dir(&container).unwrap();
+    nix::mount::mount(Some(&root), &container, None::<&str>, nix::mount::MsFlags::MS_BIND, None::<&str>).unwrap();
+    let refused = store.volumes.resize(id, Some(8 << 20), Accounting::default()).await.unwrap_err();
+    assert!(chain(&refused).contains("stop its instances first"), "{refused:?}");
+    assert_eq!(root.metadata().unwrap().dev(), container.metadata().unwrap().dev());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     require!(missing_exports());
@@ -144,7 +161,10 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     std::fs::rename(&there, &away).unwrap();
     assert!(chain(&second.volumes.find(id).await.unwrap_err()).contains("check that the directory is mounted"));
     host.try_open().await.unwrap_err();
-    assert!(!there.exists(), "a member with volumes creates no new pool");
+    let late = bed.host(5);
+    late.script.others_are_online.store(true, Ordering::SeqCst);
+    assert!(refusal(late).await.contains("the same export"));
+    assert!(!there.exists(), "neither a member with volumes nor a late one creates a new pool");
     std::fs::rename(&away, &there).unwrap();
     // As in a recovery, on a member that has kept its records.
     std::fs::remove_file(there.join("owner")).unwrap();

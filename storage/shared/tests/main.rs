@@ -4,3 +4,4 @@
 mod bed;
 mod ceph;
 mod directory;
+mod nfs;

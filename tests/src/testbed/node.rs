@@ -109,6 +109,8 @@ impl Node {
             .args(arguments)
             // Where the tests of Ceph put their cluster. No test may use that of the host.
             .env("CEPH_CONF", self.dir.with_file_name("ceph").join("ceph.conf"))
+            // All members share one kernel, in which a mapping would outlive a member's loss of power.
+            .env("BASALT_NO_RBD_MAP", "1")
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share the log")?)
             .stderr(log)

@@ -27,7 +27,7 @@ pub(super) async fn marked(ceph: &Ceph) -> Result<Option<String>, Error> {
     Ok(ceph.link.parse::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
 }
 
-/// Checks that the OSD pool is the owner's. If it `is_new` to this member, it may be created.
+/// Checks that the OSD pool is the owner's. If the pool `is_new`, it may be created.
 pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
     let owner = ceph.owner.as_str();
     let found = match marked(ceph).await {

@@ -1,8 +1,11 @@
-//! Options and reports of `rbd`.
+//! Options and reports of `rbd`, and its command `map`.
 
+use async_trait::async_trait;
+use basalt_storage::Error;
 use serde::Deserialize;
 
 use super::Ceph;
+use crate::backend::KernelClient;
 
 const FEATURES: &str = "layering,exclusive-lock,object-map,fast-diff,deep-flatten";
 
@@ -26,5 +29,24 @@ impl Ceph {
     pub(super) fn new_image_options(&self) -> impl Iterator<Item = String> {
         let data_pool = self.settings.data_pool.as_ref().map(|pool| format!("--data-pool={pool}"));
         data_pool.into_iter().chain([format!("--image-feature={FEATURES}")])
+    }
+}
+
+#[async_trait]
+impl KernelClient for Ceph {
+    async fn map(&self, image: &str) -> Result<String, Error> {
+        // Without `noshare`, all images of the host would have one address, and be fenced together.
+        let command = |more| self.rbd(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{more}")]);
+        // Not through `run`: a kernel that cannot connect is no outage of the pool.
+        let _permit = self.link.admit(&command("")).await?;
+        let mapped = match self.link.runner.run(command("")).await {
+            // The monitors have only the second protocol. Not at once, as it would override the mode in `ceph.conf`.
+            Err(error) if error.stderr().contains("ms_mode mismatch") => {
+                self.link.runner.run(command(",ms_mode=prefer-secure")).await
+            }
+            mapped => mapped,
+        };
+        let output = mapped.map_err(|error| Error::exec(&self.link.place, "map image", error))?;
+        Ok(output.text().trim().to_owned())
     }
 }

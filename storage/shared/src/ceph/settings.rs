@@ -19,6 +19,7 @@ pub(crate) struct Settings {
     pub(crate) osd_pool: String,
     pub(crate) data_pool: Option<String>,
     pub(crate) placement_groups: u32,
+    pub(crate) may_map: bool,
 }
 
 impl Settings {
@@ -39,6 +40,7 @@ impl Settings {
             osd_pool,
             data_pool: data_pool.transpose()?,
             placement_groups: CEPH_OSD_PG_NUM.of(config),
+            may_map: member.may_map,
         })
     }
 

@@ -2,6 +2,10 @@
 //!
 //! The file server releases it when the process ends, or when its host has not renewed its lease. That host then fails all
 //! writes through the descriptor that had the lock. A lock is never broken.
+//!
+//! That holds only while the host still has the lock itself. If a process is killed during a write, the kernel sends the
+//! write again when the server is back, and without a lock, the server accepts it. QEMU therefore uses io_uring, whose
+//! requests keep the file and its lock until they are complete.
 
 use std::time::{Duration, Instant};
 

@@ -6,13 +6,17 @@ use super::Directory;
 use super::scripts::shell;
 
 const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
-/// Prints the file system's type and options, and then two facts. `cd` triggers an automount, which is listed last.
+const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
+/// Prints the file system's type and options, and then three facts. `cd` triggers an automount, which is listed last.
 const DESCRIBE: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
-    echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks"#;
+    echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks
+    case $mounts in *nfs*) ! grep -qs '[12]' "$3" && said=$(qemu-img bench -f raw -i io_uring -c 1 -U /bin/sh 2>&1 >/dev/null) &&
+        [ -z "$said" ] || echo no-io-uring; esac"#;
 
 impl Directory {
     pub(super) async fn check_mount(&self) -> Result<(), Error> {
-        let described = self.probe("inspect mount", shell(DESCRIBE, &[&self.source, RECOVER_LOST_LOCKS])).await?;
+        let command = shell(DESCRIBE, &[&self.source, RECOVER_LOST_LOCKS, IO_URING_DISABLED]);
+        let described = self.probe("inspect mount", command).await?;
         let described = described.ok_or_else(|| self.refused("does not exist: mount it on each member"))?;
         objection(&String::from_utf8_lossy(&described)).map_or(Ok(()), |why| Err(self.refused(&why)))
     }
@@ -29,6 +33,12 @@ fn objection(described: &str) -> Option<String> {
     match kind {
         "nfs" | "nfs4" if facts.contains(&"recovers-locks") => Some(
             "is on NFS, and lost locks would be taken again: unset the kernel parameter nfs.recover_lost_locks".into(),
+        ),
+        // QEMU would use threads instead, with only a message in its log.
+        "nfs" | "nfs4" if facts.contains(&"no-io-uring") => Some(
+            "is on NFS, and QEMU cannot use io_uring, which fencing needs: set kernel.io_uring_disabled=0, and install \
+             qemu-utils"
+                .into(),
         ),
         "nfs" | "nfs4" => {
             let why = nfs_objection(&options)?;
@@ -77,6 +87,7 @@ mod tests {
             (SAFE.replace("lookupcache=none,", ""), "without lookupcache=none"),
             (SAFE.replace("rw,", "ro,"), "read-only"),
             (format!("{SAFE}\none-kernel\nrecovers-locks\n"), "nfs.recover_lost_locks"),
+            (format!("{SAFE}\nno-io-uring\n"), "kernel.io_uring_disabled"),
             ("ext4 rw".into(), "is on ext4, not on NFS"),
             ("cifs rw\none-kernel".into(), "is on cifs, not on NFS"),
         ] {

@@ -84,7 +84,8 @@ impl Directory {
 
     pub(super) fn unmarked(&self) -> Error {
         let step = format!("cannot find this pool's marker {}/owner", self.root());
-        Error::Host { place: self.link.place.clone(), step, source: "check that the directory is mounted".into() }
+        let source = "check that the directory is mounted, from the same export as on the other members".into();
+        Error::Host { place: self.link.place.clone(), step, source }
     }
 
     /// Returns the text in the marker, if there is one.

@@ -1,0 +1,70 @@
+//! An RBD image as a block device of this host's kernel.
+//!
+//! ```text
+//!   <directory>/image    a link whose text is the image's name, made before it is mapped
+//!               mapped   a link to the device whose client is recorded
+//! ```
+//! The kernel reuses the numbers of devices, so a device counts only while it has that image.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use basalt_runtime::{CommandRunner, ExecError, Invocation, ignore_missing};
+
+use crate::link::LONG;
+
+const BUS: &str = "/sys/bus/rbd";
+const PREFIX: &str = "/dev/rbd";
+const BUSY: [&str; 2] = ["Device or resource busy", "Operation now in progress"];
+
+/// The mapping in the directory of an export.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
+
+impl Mapping<'_> {
+    /// Notes the image first, so that a device is found even if the agent is killed before it learns its name.
+    pub(crate) fn begin(self, image: &str) -> io::Result<()> {
+        ignore_missing(std::fs::remove_file(self.0.join("mapped")))?;
+        ignore_missing(std::fs::remove_file(self.0.join("image")))?;
+        std::os::unix::fs::symlink(image, self.0.join("image"))
+    }
+
+    pub(crate) fn complete(self, device: &str) -> io::Result<()> {
+        std::os::unix::fs::symlink(device, self.0.join("mapped"))
+    }
+
+    pub(crate) fn device(self) -> Option<PathBuf> {
+        let device = self.0.join("mapped").read_link().ok()?;
+        self.has_image(device.to_str()?.strip_prefix(PREFIX)?).then_some(device)
+    }
+
+    fn has_image(self, number: &str) -> bool {
+        let read = |name| std::fs::read_to_string(format!("{BUS}/devices/{number}/{name}")).unwrap_or_default();
+        let image = self.0.join("image").read_link();
+        image.is_ok_and(|image| image.as_os_str() == read("name").trim_end()) && read("current_snap").trim_end() == "-"
+    }
+
+    /// Returns the number of any device of the image.
+    pub(crate) fn find(self) -> Option<String> {
+        let devices = std::fs::read_dir(format!("{BUS}/devices")).into_iter().flatten().flatten();
+        devices.filter_map(|device| device.file_name().into_string().ok()).find(|number| self.has_image(number))
+    }
+
+    /// Removes all devices of the image. Returns `false` if one is being removed, or is in use and not `is_forced`.
+    pub(crate) async fn unmap(self, runner: &dyn CommandRunner, is_forced: bool) -> Result<bool, ExecError> {
+        while let Some(number) = self.find() {
+            // Unlike `rbd unmap`, this needs neither Ceph's configuration nor udev, which may have ended in a shutdown.
+            let single = format!("{BUS}/remove_single_major");
+            let file = if Path::new(&single).exists() { single } else { format!("{BUS}/remove") };
+            let request = if is_forced { format!("{number} force") } else { number.clone() };
+            let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
+            match runner.run(command.deadline(LONG)).await {
+                Err(error) if BUSY.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
+                Err(error) if self.has_image(&number) => return Err(error),
+                // The guard may have been first.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(true)
+    }
+}

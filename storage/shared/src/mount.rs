@@ -1,0 +1,151 @@
+//! The ext4 on an export: on the kernel's RBD device, or on a loop device.
+
+use std::path::Path;
+
+use basalt_runtime::Invocation;
+use basalt_storage::{Error, make_directory};
+
+use crate::export::{Export, text};
+use crate::link::LONG;
+
+const MOUNT: &str = "mount file system";
+/// Mounts a loop device if it still has the file `$2`. While it is open, the kernel cannot give it to another volume.
+const MOUNT_LOOP: &str = r#"command exec 3<"$1" && [ "$(cat "/sys/block/${1##*/}/loop/backing_file")" = "$2" ] || exit 70
+    mount -t ext4 -o "$3" "$1" "$4""#;
+const LOOP_IS_GONE: i32 = 70;
+
+impl Export<'_> {
+    pub(crate) fn is_mounted(&self) -> bool {
+        is_mount(&self.volume)
+    }
+
+    /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
+    pub(crate) async fn format(&self) -> Result<(), Error> {
+        // The parameters of a large file system, as it may grow.
+        let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
+            "-E",
+            "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
+            &text(&self.file()),
+        ]);
+        self.backend.on_host("create file system", command.deadline(LONG)).await
+    }
+
+    /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
+    pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
+        let (step, file) = ("grow file system", text(&self.file()));
+        match self.backend.runner().run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG)).await {
+            // 1: it has corrected something, such as files that were deleted while they were open.
+            Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
+            Ok(_) | Err(_) => {}
+        }
+        self.backend.on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG)).await
+    }
+
+    pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
+        make_directory(&self.volume, 0o700).map_err(|error| self.backend.failed(MOUNT, error))?;
+        // Snapshots are taken of frozen file systems, whose journals are empty.
+        let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
+        match self.mapping().device() {
+            Some(device) => self.mount_device(&text(&device), options).await?,
+            None if self.mount_again(options).await? => {}
+            None => self.mount_new_loop_device(writable, options).await?,
+        }
+        if !writable {
+            return Ok(());
+        }
+        // Streams and backups would take it for a part of the volume. A full one stays.
+        let found = self.volume.join("lost+found");
+        self.backend
+            .blocking(MOUNT, move || {
+                let _ = std::fs::remove_dir(found);
+                Ok(())
+            })
+            .await
+    }
+
+    async fn mount_device(&self, device: &str, options: &str) -> Result<(), Error> {
+        let command = Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &text(&self.volume)]);
+        self.backend.on_host(MOUNT, command.deadline(LONG)).await
+    }
+
+    /// Mounts the loop device that a container still has, if there is one. On a second one, the kernel would run another
+    /// instance of the file system.
+    async fn mount_again(&self, options: &str) -> Result<bool, Error> {
+        let Some(device) = self.loop_devices()?.pop() else { return Ok(false) };
+        let args = ["-c", MOUNT_LOOP, "sh", &device, &text(&self.file()), options, &text(&self.volume)];
+        match self.backend.runner().run(Invocation::new("sh").args(args).deadline(LONG)).await {
+            Ok(_) => self.release_loop_devices().await.map(|()| true),
+            Err(error) if error.exit_code() == Some(LOOP_IS_GONE) => Ok(false),
+            Err(error) => Err(Error::exec(self.backend.place(), MOUNT, error)),
+        }
+    }
+
+    async fn mount_new_loop_device(&self, writable: bool, options: &str) -> Result<(), Error> {
+        // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other pools.
+        // Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
+        let read_only = (!writable).then_some("--read-only");
+        let command = Invocation::new("losetup").args(read_only).args(["--find", "--show", &text(&self.file())]);
+        let output = self
+            .backend
+            .runner()
+            .run(command)
+            .await
+            .map_err(|error| Error::exec(self.backend.place(), MOUNT, error))?;
+        let mounted = self.mount_device(String::from_utf8_lossy(&output.stdout).trim(), options).await;
+        mounted.and(self.release_loop_devices().await)
+    }
+
+    fn loop_devices(&self) -> Result<Vec<String>, Error> {
+        let all = std::fs::read_dir("/sys/block").map_err(|error| self.backend.failed("list loop devices", error))?;
+        let devices = all.flatten().map(|device| text(&Path::new("/dev").join(device.file_name())));
+        Ok(devices.filter(|device| loop_setting(device, "backing_file") == text(&self.file())).collect())
+    }
+
+    /// Has the kernel remove the export's loop devices as soon as nothing uses them.
+    pub(crate) async fn release_loop_devices(&self) -> Result<(), Error> {
+        for device in self.loop_devices()?.iter().filter(|device| loop_setting(device, "autoclear") == "0") {
+            self.backend.on_host("release loop device", Invocation::new("losetup").args(["--detach", device])).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
+        let option = if is_frozen { "--freeze" } else { "--unfreeze" };
+        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG);
+        self.backend.on_host("freeze or thaw file system", command).await
+    }
+
+    pub(crate) async fn unmount(&self, options: &[&str]) -> Result<(), Error> {
+        if !self.is_mounted() {
+            return Ok(());
+        }
+        let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
+        self.backend.on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG)).await?;
+        // This also removes the mount from other namespaces, and makes writes through an old path fail.
+        std::fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
+    }
+}
+
+fn loop_setting(device: &str, name: &str) -> String {
+    let file = format!("/sys/block/{}/loop/{name}", device.trim_start_matches("/dev/"));
+    std::fs::read_to_string(file).unwrap_or_default().trim_end().to_owned()
+}
+
+pub(crate) fn is_mount(path: &Path) -> bool {
+    mount(path).is_some()
+}
+
+pub(crate) struct Mount {
+    pub(crate) is_writable: bool,
+}
+
+/// Returns what is mounted at a path, without accessing it.
+pub(crate) fn mount(path: &Path) -> Option<Mount> {
+    let escaped = text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
+    let mounts = std::fs::read("/proc/self/mounts").ok()?;
+    String::from_utf8_lossy(&mounts).lines().find_map(|line| {
+        let mut fields = line.split(' ');
+        let (point, options) = (fields.nth(1)?, fields.nth(1)?);
+        (point == escaped).then(|| Mount { is_writable: options.starts_with("rw") })
+    })
+}
