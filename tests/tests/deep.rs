@@ -52,9 +52,22 @@ fn plain_directories_conform_with_quotas_in_a_vm() {
 #[ignore = "make deep"]
 fn shared_directories_conform_on_nfs_in_a_vm() {
     require!(facility::emulation());
-    let (files, command) = (&[test_program("shared").unwrap(), script("nfs.sh")], "bash /job/nfs.sh");
-    let output = vm::run(&Job { name: "nfs", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
-    assert!(output.contains("6 passed") && !output.contains("skipped: "), "{output}");
+    on_nfs("nfs", "directory::", 7).unwrap();
+}
+
+#[test]
+#[ignore = "make deep"]
+fn nfs_refuses_late_writes_in_a_vm() {
+    require!(facility::emulation());
+    on_nfs("nfs-fence", "nfs::", 1).unwrap();
+}
+
+/// Runs `count` tests of the driver `shared`.
+fn on_nfs(name: &str, filter: &str, count: usize) -> Result<()> {
+    let (files, command) = (&[test_program("shared")?, script("nfs.sh")], &format!("bash /job/nfs.sh {filter}"));
+    let output = vm::run(&Job { name, kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT })?;
+    ensure!(output.contains(&format!(" {count} passed")) && !output.contains("skipped: "), "{output}");
+    Ok(())
 }
 
 /// VMs on KVM, with PCI and USB devices and NUMA nodes of their member.

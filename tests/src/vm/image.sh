@@ -12,7 +12,8 @@ own=$(. /etc/os-release && echo "$VERSION_CODENAME")
 release=${2:-$own}
 packages=systemd-sysv,dbus,openssh-server,kmod,udev,procps,iproute2,acl,lvm2,xfsprogs,busybox-static,ca-certificates,rsync
 packages+=,apparmor,lxc,lxcfs,dnsmasq-base,nftables,netbase,btrfs-progs,squashfs-tools
-[ "$release" != "$own" ] || packages+=,zfsutils-linux,qemu-system-x86,qemu-utils,ovmf,lxd-agent,genisoimage,swtpm,e2fsprogs,nfs-kernel-server
+[ "$release" != "$own" ] || packages+=,zfsutils-linux,qemu-system-x86,qemu-utils,ovmf,lxd-agent,genisoimage,swtpm,e2fsprogs
+[ "$release" != "$own" ] || packages+=,nfs-kernel-server,ceph-common,qemu-block-extra
 find_kernel="apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: *linux-image/linux-image/p'"
 key="$release $(eval "$find_kernel") $(cat "$here"/*.sh | sha256sum)"
 [ "$(cat key 2>/dev/null)" != "$key" ] || exit 0

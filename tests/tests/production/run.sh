@@ -2,7 +2,7 @@
 # Runs one of the scripts beside it on a cluster of two emulated hosts, h1 and h2. They resume from a saved state, which is
 # made again when the programs or the packaging change.
 #
-#   run.sh SCRIPT       with these variables:
+#   run.sh SCRIPT [ARGUMENT...], with these variables:
 #   IMAGE               the directory that src/vm/image.sh has written
 #   KERNEL_ARGUMENTS
 #   PROGRAMS, CONSOLE   what goes into the packages
