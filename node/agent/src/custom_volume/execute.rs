@@ -32,7 +32,9 @@ pub(super) async fn perform(
         }
         HostStep::Resize(size) => {
             let result = resize(&store, volume, size).await;
-            if result.as_ref().is_err_and(StepError::passes) {
+            let is_down =
+                result.is_err() && view.is_shared_pool(&volume.pool) && store.volumes.fault().await?.is_some();
+            if is_down || result.as_ref().is_err_and(StepError::passes) {
                 return result.map(|()| None);
             }
             if let Err(why) = &result {

@@ -17,7 +17,7 @@ use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::snapshot::{Snapshot, VolumeSpec};
-use crate::volume::{COLLECTION, Content, CustomVolume, DISK_SIZE, FEATURE, JobRecord, Origin, Stage, size};
+use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
 
 pub(super) use user::{fits, keeps, usable};
@@ -208,8 +208,7 @@ fn update(
     let (old, new) = (found.size(), size(found.content, config));
     match found.content {
         Content::Files if new != old && state.is_shared_pool(&found.pool) => {
-            // Its holder could fail to shrink it, and the project's limit would count less than it can hold.
-            if new.is_some_and(|new| new < old.unwrap_or(DISK_SIZE)) {
+            if shared::shrinks(old, new) {
                 return refused("a file system on shared storage cannot shrink: copy its files to a smaller volume");
             }
             if let Some(user) = state.instances_with(&found).find(|user| user.may_run()) {

@@ -1,6 +1,6 @@
 //! Volumes in a shared pool.
 
-use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, VolumeCommand};
+use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, ProfileCommand, VolumeCommand};
 use basalt_model::failover::Round;
 use basalt_model::instance::{Intent, MovePlan};
 use basalt_model::pool::PoolKind;
@@ -129,4 +129,30 @@ fn a_file_system_only_grows_and_only_while_it_is_not_in_use() {
     world.ok(run("a", Intent::Running));
     assert!(refusal(&mut world, "30GiB").contains("in use: stop a"));
     world.ok(update(1, &[("size", "20GiB"), ("user.note", "other keys can change")]));
+}
+
+#[test]
+fn the_root_disk_of_a_container_only_grows() {
+    let mut world = shared();
+    let root = |size| {
+        let mut devices = testing::root_disk("p");
+        devices.values_mut().for_each(|disk| drop(disk.insert("size".into(), String::from(size))));
+        devices
+    };
+    let in_profile = |size| {
+        let mut command = profile(None);
+        let Command::Profile(ProfileCommand::Update { devices, .. }) = &mut command else { unreachable!() };
+        *devices = root(size);
+        command
+    };
+    let own = |world: &World, size| {
+        let (id, mut spec) = (world.get("a").id, Box::new(world.get("a").spec.clone()));
+        spec.devices = root(size);
+        Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec })
+    };
+    world.ok(in_profile("20GiB"));
+    for smaller in [in_profile("15GiB"), own(&world, "15GiB")] {
+        assert!(world.refused(smaller).to_string().contains("cannot shrink"));
+    }
+    world.ok(own(&world, "30GiB"));
 }

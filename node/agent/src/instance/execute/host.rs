@@ -261,6 +261,10 @@ async fn start(
     if !has_size(instance, wanted, found)
         && let Err(why) = resize(ctx, view, instance).await
     {
+        // A move has given it a smaller size. It could fill all of the old one, which its project no longer counts.
+        if view.is_shared_volume(instance.id) && matches!(why, StepError::Refused(_)) {
+            return Err(why);
+        }
         // It holds more than that already. Earlier releases ignored the size, and the container must still start.
         tracing::warn!(instance = %instance.name, %why, "starting it with its old size");
     }
