@@ -200,6 +200,12 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
         assert_eq!(exec(&cli, name, "md5sum < /root/data"), sum, "{name}");
         incus(&format!("stop {name} --force"));
     };
+    incus("storage volume create default data size=16MiB");
+    let to = format!("--destination-target={}", second.name);
+    let refusal = first.basalt(&["storage", "volume", "move", "default/data", "default/data", &to]).unwrap_err();
+    assert!(format!("{refusal:#}").contains("any member can use"), "{refusal:#}");
+    basalt(first, &format!("storage volume move default/data local/data {to}"));
+    incus(&format!("storage volume delete local data --target {}", second.name));
     incus("snapshot create c1 s1");
     incus("copy c1 here");
     incus(&format!("copy c1 there --target {}", second.name));
@@ -209,6 +215,9 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     ["here", "there", "imported"].into_iter().for_each(check);
     relocate(&first.api(), "c1", &third.name, None).unwrap();
     incus("stop c1 --force");
+    assert!(cli.refused(&["config", "device", "set", "c1", "root", "size=8MiB"]).contains("cannot shrink"));
+    basalt(first, &format!("move c1 --target {} -d root,size=8MiB", second.name));
+    assert!(cli.refused(&["start", "c1"]).contains("do not fit"), "it would keep its old size");
     incus("config device set c1 root size=256MiB");
     incus("start c1");
     exec(&cli, "c1", "head -c 100000000 /dev/zero > /root/large && rm /root/large");

@@ -32,7 +32,13 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         "" => volume.name.clone(),
         text => VolumeName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
-    if (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
+    let stays_shared = (&pool, &project) == (&volume.pool, &volume.project) && call.view.is_shared_pool(&pool);
+    if stays_shared && to.is_some() && name == volume.name {
+        return Err(Error::Refused(format!(
+            "pool {pool} is shared, so any member can use storage volume {name}: attach it"
+        )));
+    }
+    if stays_shared || (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
         return rename(&call, volume, name).await;
     }
     let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };

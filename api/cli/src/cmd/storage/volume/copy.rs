@@ -96,6 +96,8 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
                 Some(member) => member,
                 None => client.get::<Volume>(path.clone()).await?.location,
             };
+            // A shared volume has none, and without one, the request would send it to another server.
+            let location = if location.is_empty() { "none".to_owned() } else { location };
             (wanted.migration, wanted.source) = (true, Some(Source { location, ..Source::default() }));
             Some(destination)
         }
