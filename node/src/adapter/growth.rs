@@ -22,10 +22,13 @@ pub(super) fn most(to: &NewVolume, growth: &Growth) -> Option<u64> {
     Some(size(to)?.saturating_add(growth.spare?))
 }
 
+fn is_fixed(store: &Store, to: &NewVolume) -> bool {
+    to.content == Content::Files && store.volumes.formats_files()
+}
+
 /// Returns the volume to restore the content to. A disk gets the size that it was saved with.
 pub(super) fn widened(store: &Store, to: &NewVolume, growth: &Growth) -> NewVolume {
-    let is_fixed = to.content == Content::Files && store.volumes.formats_files();
-    let Some(size) = size(to).filter(|_| !is_fixed) else { return *to };
+    let Some(size) = size(to).filter(|_| !is_fixed(store, to)) else { return *to };
     let size = (to.content == Content::Files).then(|| most(to, growth).unwrap_or(UNLIMITED.max(size)));
     NewVolume { size, accounting: Accounting { reserves: false, ..to.accounting }, ..*to }
 }
@@ -38,7 +41,13 @@ pub(super) async fn fit(
     restored: Result<(), Error>,
 ) -> Result<(), StepError> {
     let most = most(to, &growth);
-    restored.map_err(|error| explained(error, most))?;
+    restored.map_err(|error| match error.kind() == ErrorKind::NoSpace && is_fixed(store, to) {
+        true => StepError::NoSpace(format!(
+            "{error}; if the pool is not full, the files exceed their size, which shared storage does not raise: restore into \
+             a local pool, raise size there, and move the result"
+        )),
+        false => explained(error, most),
+    })?;
     let Some(size) = size(to) else { return Ok(()) };
     match resize(store, to, size, most.unwrap_or(u64::MAX)).await {
         Ok(None) => Ok(()),
