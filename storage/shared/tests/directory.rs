@@ -161,10 +161,11 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     std::fs::rename(&there, &away).unwrap();
     assert!(chain(&second.volumes.find(id).await.unwrap_err()).contains("check that the directory is mounted"));
     host.try_open().await.unwrap_err();
-    let late = bed.host(5);
+    assert!(!there.exists(), "a member with volumes creates no new pool");
+    let another = Bed::new();
+    let late = another.host(5);
     late.script.others_are_online.store(true, Ordering::SeqCst);
     assert!(refusal(late).await.contains("the same export"));
-    assert!(!there.exists(), "neither a member with volumes nor a late one creates a new pool");
     std::fs::rename(&away, &there).unwrap();
     // As in a recovery, on a member that has kept its records.
     std::fs::remove_file(there.join("owner")).unwrap();

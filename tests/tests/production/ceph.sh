@@ -2,7 +2,7 @@
 # A pool on Ceph, whose file systems are on the kernel's RBD client.
 . "$here/shared.sh"
 
-mapped_on() { on "$1" 'findmnt -rno SOURCE -t ext4 | grep -c ^/dev/rbd || true'; }
+mapped_on() { on "$1" 'findmnt -rno MAJ:MIN,SOURCE -t ext4 | awk "/dev.rbd/ && !seen[\$1]++" | wc -l'; }
 has_no_daemon() { on "$1" '! pgrep -f "qemu-storage-daemo[n]"'; }
 
 step "a container and its volume are on mapped images"

@@ -3,7 +3,7 @@
 
 is_usable() { on "$1" "basalt storage info $2 --target $1"; }
 holds_nothing() { on "$1" '[ -z "$(find /var/lib/basalt/storage-pools/*/records -type f)" ]'; }
-is_closed() { on "$1" '! pgrep -f "qemu-storage-daemo[n]" && ! ls /dev/rbd[0-9]*'; }
+is_closed() { on "$1" '! pgrep -f "qemu-storage-daemo[n]" && [ -z "$(find /dev -maxdepth 1 -name "rbd*" -type b)" ]'; }
 
 # h3 is the file server and the third voter, and runs no guests. It must be installed.
 serve_nfs() {
