@@ -2,7 +2,7 @@
 # A host fails while two containers flush records: `mapped` on `rbd map`, and `mounted` on NFS. The arguments name the faults.
 . "$here/shared.sh"
 
-all_are_online() { [ "$(on h3 'basalt cluster list -f csv' | grep -ci online)" = 3 ]; }
+both_are_online() { [ "$(on h3 'basalt cluster list -f csv' | grep -c ,ONLINE,)" = 2 ]; }
 
 # each FUNCTION HOST: calls it for both containers at once.
 each() {
@@ -59,7 +59,7 @@ for fault in "${@:2}"; do
     each follow "$new"
     "recover_from_$fault" "$old"
     eventually holds_nothing "$old"
-    eventually all_are_online
+    eventually both_are_online
     eventually is_usable "$old" nfs
     eventually is_usable "$old" ceph
     each has_flushed "$new"
