@@ -2,7 +2,7 @@
 # A pool on NFS.
 . "$here/shared.sh"
 
-is_reported() { on h3 'basalt storage info nfs --target h1; basalt warning list' 2>&1 | grep -- "$1"; }
+is_reported() { on h3 'basalt storage info nfs --target h1 || true; basalt warning list' 2>&1 | grep -- "$1"; }
 
 step "h3 exports a ZFS dataset"
 install_host h3
