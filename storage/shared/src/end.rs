@@ -10,9 +10,8 @@ use basalt_storage::StorageHost;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::export::{BUSY_PAUSE, daemons, text};
+use crate::export::{BUSY_PAUSE, daemons, is_mount, text};
 use crate::mapping::Mapping;
-use crate::mount::is_mount;
 
 /// How long flushing, and then closing, may take when the lease has ended, and when the host shuts down.
 const AT_LEASE_END: Duration = Duration::from_secs(2);

@@ -7,6 +7,8 @@
 //! ```
 //! The mounts are accessed only by child processes here, because they hang while the storage does.
 
+mod mount;
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,11 +23,13 @@ use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 
+pub(crate) use mount::is_mount;
+use mount::{Mount, mount};
+
 use crate::backend::Backend;
 use crate::link::LONG;
 use crate::manifest::State;
 use crate::mapping::Mapping;
-use crate::mount::{Mount, is_mount, mount};
 
 const DAEMON: &str = "qemu-storage-daemon";
 /// How long the daemon may take to close its image.

@@ -35,7 +35,6 @@ mod images;
 mod link;
 mod manifest;
 mod mapping;
-mod mount;
 mod records;
 mod register;
 mod scratch;

@@ -5,7 +5,7 @@ use std::path::Path;
 use basalt_runtime::Invocation;
 use basalt_storage::{Error, make_directory};
 
-use crate::export::{Export, text};
+use super::{Export, text};
 use crate::link::LONG;
 
 const MOUNT: &str = "mount file system";
