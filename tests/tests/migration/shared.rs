@@ -204,8 +204,13 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     let to = format!("--destination-target={}", second.name);
     let refusal = first.basalt(&["storage", "volume", "move", "default/data", "default/data", &to]).unwrap_err();
     assert!(format!("{refusal:#}").contains("any member can use"), "{refusal:#}");
+    cli.refused(&["storage", "volume", "move", "default/data", "default/data", &to]);
+    incus("storage volume copy default/data default/stock");
     basalt(first, &format!("storage volume move default/data local/data {to}"));
-    incus(&format!("storage volume delete local data --target {}", second.name));
+    incus(&format!("storage volume move default/stock local/stock {to}"));
+    for volume in ["data", "stock"] {
+        incus(&format!("storage volume delete local {volume} --target {}", second.name));
+    }
     incus("snapshot create c1 s1");
     incus("copy c1 here");
     incus(&format!("copy c1 there --target {}", second.name));
@@ -216,8 +221,8 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     relocate(&first.api(), "c1", &third.name, None).unwrap();
     incus("stop c1 --force");
     assert!(cli.refused(&["config", "device", "set", "c1", "root", "size=8MiB"]).contains("cannot shrink"));
-    basalt(first, &format!("move c1 --target {} -d root,size=8MiB", second.name));
-    assert!(cli.refused(&["start", "c1"]).contains("do not fit"), "it would keep its old size");
+    let refusal = first.basalt(&["move", "c1", "--target", &second.name, "-d", "root,size=8MiB"]).unwrap_err();
+    assert!(format!("{refusal:#}").contains("cannot shrink"), "{refusal:#}");
     incus("config device set c1 root size=256MiB");
     incus("start c1");
     exec(&cli, "c1", "head -c 100000000 /dev/zero > /root/large && rm /root/large");

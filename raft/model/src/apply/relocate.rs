@@ -48,6 +48,10 @@ pub(super) fn begin(
         return begin_group(state, &found, to);
     }
     fits(state, &found, plan)?;
+    let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
+    if same_pool {
+        super::volume::shared::keeps_root(state, &found, state, (&plan.project, &plan.spec))?;
+    }
     let carried =
         if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, (&plan.project, &plan.spec)) };
     match to {
@@ -64,7 +68,6 @@ pub(super) fn begin(
         find(state, id)?.pending.evacuation = None;
         remark(state, id)?;
     }
-    let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
     if to == Some(node) && same_pool {
         become_planned(state, &found, plan)?;
         return Ok(());

@@ -150,9 +150,18 @@ fn the_root_disk_of_a_container_only_grows() {
         spec.devices = root(size);
         Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec })
     };
+    let moved = |world: &World, to, pool, size| {
+        let mut command = relocate(world, to, pool);
+        let Command::Instance(InstanceCommand::Move { plan, .. }) = &mut command else { unreachable!() };
+        plan.spec.devices.values_mut().for_each(|disk| drop(disk.insert("size".into(), String::from(size))));
+        command
+    };
     world.ok(in_profile("20GiB"));
-    for smaller in [in_profile("15GiB"), own(&world, "15GiB")] {
+    let moves = [A, B].map(|to| moved(&world, to, "p", "15GiB"));
+    for smaller in [in_profile("15GiB"), own(&world, "15GiB")].into_iter().chain(moves) {
         assert!(world.refused(smaller).to_string().contains("cannot shrink"));
     }
     world.ok(own(&world, "30GiB"));
+    // Its files are copied to a new volume.
+    world.ok(moved(&world, A, "q", "15GiB"));
 }

@@ -6,7 +6,7 @@ use crate::apply::{Outcome, invalid, not_found};
 use crate::instance::{Instance, Kind, Spec};
 use crate::keys::disk::SOURCE;
 use crate::volume::{CustomVolume, DISK_SIZE};
-use crate::{ClusterState, Epoch, NodeId, Rejected, VolumeId};
+use crate::{ClusterState, Epoch, NodeId, ProjectName, Rejected, VolumeId};
 
 /// Hands over a volume that no instance uses.
 pub(super) fn hand(state: &mut ClusterState, id: VolumeId, epoch: Epoch, to: NodeId) -> Outcome {
@@ -68,16 +68,16 @@ pub(super) fn shrinks(old: Option<u64>, new: Option<u64>) -> bool {
     new.is_some_and(|new| new > 0 && new < old.filter(|old| *old > 0).unwrap_or(DISK_SIZE))
 }
 
-/// Refuses to shrink the root disk of a container, which gets `spec` and the profiles of `after`.
+/// Refuses to shrink the root disk of a container, which gets `project`, `spec` and the profiles of `after`.
 pub(in crate::apply) fn keeps_root(
     before: &ClusterState,
     found: &Instance,
     after: &ClusterState,
-    spec: &Spec,
+    (project, spec): (&ProjectName, &Spec),
 ) -> Outcome {
-    let size = |state: &ClusterState, spec| state.root_disk(&found.project, spec)?.size;
+    let size = |state: &ClusterState, project, spec| state.root_disk(project, spec)?.size;
     let is_formatted = found.spec.kind == Kind::Container && before.is_shared_volume(found.id);
-    if is_formatted && shrinks(size(before, &found.spec), size(after, spec)) {
+    if is_formatted && shrinks(size(before, &found.project, &found.spec), size(after, project, spec)) {
         let name = &found.name;
         let why =
             format!("the root disk of {name} is on shared storage, and cannot shrink: copy it with a smaller size");
