@@ -267,19 +267,19 @@ async fn sizes(subject: &Subject) {
 }
 
 async fn concurrency(subject: &Subject) {
-    let rounds = async {
-        for _ in 0..3 {
-            concurrent_volumes(subject).await;
-        }
-    };
-    // An emulated VM takes minutes.
-    tokio::time::timeout(Duration::from_secs(600), rounds).await.expect("concurrent calls do not hang");
+    for _ in 0..3 {
+        // An emulated VM takes minutes.
+        let round = tokio::time::timeout(Duration::from_secs(600), concurrent_volumes(subject));
+        round.await.expect("concurrent calls do not hang");
+    }
 }
 
 async fn concurrent_volumes(subject: &Subject) {
     let ids: Vec<_> = (0..16).map(|_| id()).collect();
+    // Sixteen file systems of the default size take long to format.
+    let size = subject.store.volumes.formats_files().then_some(16 << 20);
     let made = futures_util::future::join_all(
-        ids.iter().map(|id| make_files(&subject.store, *id, Epoch(3), Origin::Empty, None)),
+        ids.iter().map(|id| make_files(&subject.store, *id, Epoch(3), Origin::Empty, size)),
     );
     let mut paths: Vec<_> = made.await.into_iter().map(|root| ok(root).path).collect();
     paths.sort();

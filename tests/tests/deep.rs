@@ -47,12 +47,20 @@ fn plain_directories_conform_with_quotas_in_a_vm() {
     conforms("quotas::plain_directories_limit_files_by_projects").unwrap();
 }
 
-/// The tests of the driver `shared`, on the kernel's NFS client and server.
+/// The conformance suite of the driver `shared`, on the kernel's NFS client and server.
 #[test]
 #[ignore = "make deep"]
 fn shared_directories_conform_on_nfs_in_a_vm() {
     require!(facility::emulation());
-    on_nfs("nfs", "directory::", 7).unwrap();
+    on_nfs("nfs", "directory::ports", 1).unwrap();
+}
+
+/// Its other tests there: crashes, claims and refusals.
+#[test]
+#[ignore = "make deep"]
+fn shared_directories_survive_on_nfs_in_a_vm() {
+    require!(facility::emulation());
+    on_nfs("nfs-faults", "directory:: --skip directory::ports", 6).unwrap();
 }
 
 #[test]
