@@ -40,6 +40,31 @@ eventually flushes_on db h2
 same "a file that was not flushed" cached "$(inside db 'cat /srv/note')"
 same "the blocklist" "" "$(ceph osd blocklist ls 2>/dev/null)"
 
+step "the agent is killed after it has mapped an image, recorded its client, and mounted it"
+on h1 'basalt -q stop --force db'
+eventually is_closed h2
+on h2 'printf "%s\n" "^rbd .* map " "^rados .* setomapval .* client" "^mount -t ext4" >/root/kills
+    cat >/root/killer <<"END"
+#!/bin/sh
+"/usr/bin/${0##*/}" "$@" || exit
+exec 9>/root/killer.lock && flock 9
+if echo "${0##*/} $*" | grep -q "$(head -n 1 /root/kills | grep . || echo ^none)"; then
+    sed -i 1d /root/kills
+    systemctl kill --kill-whom=main --signal=KILL basaltd
+fi
+END
+    chmod +x /root/killer; for program in rbd rados mount; do ln -s /root/killer /usr/local/sbin/$program; done'
+on h1 'basalt -q start db' || true
+eventually on h2 'test ! -s /root/kills'
+on h2 'rm /usr/local/sbin/{rbd,rados,mount}'
+eventually flushes_on db h2
+has_data db /srv/data
+same "its mapped images" 2 "$(mapped_on h2)"
+clients=$(on h2 'cat /sys/bus/rbd/devices/*/client_addr')
+same "the kernel's clients" 2 "$(wc -l <<<"$clients")"
+registers=$(rados -p basalt ls | grep '^vol\.' | xargs -n 1 rados -p basalt listomapkeys)
+for address in $clients; do has "$registers" "$address"; done
+
 step "a restart replaces a client that Ceph has evicted"
 follow db h2
 for address in $(on h2 'cat /sys/bus/rbd/devices/*/client_addr'); do ceph osd blocklist add "$address" 2>/dev/null; done

@@ -12,15 +12,16 @@ each() {
     wait $other
 }
 
-# The host's clock stops too, so it wakes up with a valid lease, and its guests write.
-suspend() { on "$1" 'pkill -STOP -x basaltd'; echo stop >"$WORK/$1.in"; }
+# Its agent and guard wake up last, so only the storage can refuse the writes of its guests.
+suspend() { on "$1" 'pkill -STOP -x basaltd; pkill -STOP -f "exe guar[d]"'; echo stop >"$WORK/$1.in"; }
 recover_from_suspend() {
     echo cont >"$WORK/$1.in"
     disconnect "$1"
     eventually on "$1" true
     on "$1" 'date --set=@'"$EPOCHREALTIME"' >/dev/null; mounts=$(findmnt -rno TARGET -t ext4 | sed -n /storage-pools/p)
+        [ "$(wc -l <<<"$mounts")" = 2 ] || { echo "its mounts: $mounts"; exit 1; }
         for mount in $mounts; do if echo late | dd of=$mount/late conv=fsync 2>/dev/null; then exit 1; fi; done
-        pkill -CONT -x basaltd' || fail "$1 has written after it woke up"
+        pkill -CONT -f "exe guar[d]"; pkill -CONT -x basaltd' || fail "$1 has written after it woke up, or has lost a mount"
 }
 cut_link() { ip link set "$1" nomaster; }
 recover_from_cut_link() { ip link set "$1" master fabric; disconnect "$1"; }
