@@ -27,7 +27,7 @@ folders=$([ "$release" = bookworm ] || echo virtiofsd)
 # For virtual machines, and for building their small image. Not in `run` either.
 vm="$qemu $spice $folders qemu-utils ovmf genisoimage swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools syslinux syslinux-common xz-utils zstd"
 test="$deb $ovn $web apparmor chromium fonts-dejavu-core mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck radosgw ceph-mon ceph-osd $rbd"
-bench="mmdebstrap debian-archive-keyring chromium restic etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
+bench="mmdebstrap debian-archive-keyring ceph-mon ceph-osd $rbd chromium restic etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
 # For machines with another kernel, an ACME authority, and the usage figures of Ceph.
 deep="$qemu systemd pebble ceph-mgr lintian mmdebstrap debian-archive-keyring e2fsprogs busybox-static cpio xz-utils"

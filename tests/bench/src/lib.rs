@@ -36,6 +36,7 @@ mod program;
 pub mod raft;
 mod report;
 mod setting;
+pub mod shared;
 pub mod snapshots;
 pub mod soak;
 pub mod span;

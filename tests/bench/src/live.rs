@@ -9,7 +9,7 @@
 //! The order fills the two long waits: containers move until the leases are short, and the VM boots while the members wait
 //! for the end of a lease of the default length.
 
-mod container;
+pub(crate) mod container;
 mod failover;
 pub mod files;
 mod ticker;

@@ -10,12 +10,12 @@ use basalt_tests::testbed;
 use super::busy::Watch;
 use super::{
     Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, layers, live, members, micro, moves,
-    northbound, number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, span, streams, vms, web,
+    northbound, number, ovsdb, page, plug, pools, raft, setting, shared, snapshots, soak, span, streams, vms, web,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 24] = [
+const PARTS: [Part; 25] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -38,6 +38,7 @@ const PARTS: [Part; 24] = [
     ("snapshots", snapshots::measure),
     ("pools", pools::measure),
     ("layers", layers::measure),
+    ("shared", shared::measure),
     ("web", web::measure),
     (SOAK, soak::measure),
 ];

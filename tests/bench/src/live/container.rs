@@ -55,7 +55,7 @@ fn sent(report: &mut Report, bed: &Testbed) -> Result<()> {
 }
 
 /// How much a node has sent to the others so far, in MiB.
-fn sent_by(node: &Node) -> Result<f64> {
+pub(crate) fn sent_by(node: &Node) -> Result<f64> {
     let links = std::fs::read_to_string(format!("/proc/{}/net/dev", node.holder())).context("the node's links")?;
     let counts = links.lines().find_map(|line| line.trim().strip_prefix("eth0:")).context("the node's link")?;
     // Eight counts of what was received come first.
