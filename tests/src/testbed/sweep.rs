@@ -4,6 +4,7 @@
 //! Order: thaw (a frozen process cannot be killed), processes, zpools, mounts, cgroups, namespaces, files, record.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,6 +35,10 @@ pub fn remove(record: &Record) -> Result<()> {
     let namespaces = namespaces(&record.prefix);
     let ids = instance_ids(&record.dir);
     cgroups(&record.dir).iter().for_each(|cgroup| thaw(cgroup));
+    // An export that is the last process in its mount namespace would unmount its own file system, and wait for itself.
+    let open = |pid| File::open(format!("/proc/{pid}/ns/mnt")).ok();
+    let mounts: BTreeMap<u64, File> =
+        inhabitants(&namespaces).into_iter().filter_map(|pid| Some((ns_inode(pid, "mnt"), open(pid)?))).collect();
     wait::until_true("processes end", Duration::from_secs(60), || {
         let left = processes(record, &namespaces, &ids);
         for pid in &left {
@@ -41,6 +46,7 @@ pub fn remove(record: &Record) -> Result<()> {
         }
         Ok(left.is_empty())
     })?;
+    drop(mounts);
     zpools(&record.dir)?;
     for mount in host::mounts_under(&record.dir) {
         host::run(&["umount", "-l", &mount])?;
