@@ -45,6 +45,7 @@ pub mod profile;
 pub mod project;
 pub mod quota;
 pub mod restriction;
+mod root_size;
 pub mod secrets;
 pub mod snapshot;
 pub mod snapshot_group;

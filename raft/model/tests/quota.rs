@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
 mod memory;
+mod root_size;
 mod stored;
 mod tenants;
 mod traffic;

@@ -231,7 +231,13 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
         incus(&format!("move c1 --storage {pool}"));
         check("c1");
     }
+    incus("start c1");
     incus("snapshot restore c1 s1");
+    exec(&cli, "c1", "head -c 100000000 /dev/zero > /root/large && rm /root/large");
+    incus("stop c1 --force");
+    check("c1");
+    basalt(first, "copy there c1 --refresh --instance-only");
+    assert_eq!(incus("config device get c1 root size").trim(), "256MiB", "neither a restore nor a refresh shrinks it");
     check("c1");
     incus("snapshot delete here s1");
     incus("rebuild busybox here");

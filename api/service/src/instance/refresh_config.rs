@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::spec;
 
 /// Returns what becomes of `copy`, given the spec of a `new` copy. It keeps its identity, its pool, the protection of its
-/// data, and whether it starts with its host. The disk of a VM does not shrink.
+/// data, and whether it starts with its host. The disk of a VM, and any other that only grows, does not shrink.
 pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
     let (project, present) = (&copy.project, &copy.spec);
     new.config.retain(|key, _| instance::VOLATILE.rest(key).is_none());
@@ -37,6 +37,7 @@ pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
             new.devices.insert(name, root);
         }
     }
+    let new = view.with_kept_root(copy, new, None);
     Spec { kind: present.kind, origin: present.origin.clone(), ephemeral: present.ephemeral, ..new }
 }
 

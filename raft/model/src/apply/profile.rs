@@ -117,7 +117,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
             check_spec(&after, &user.project, &user.spec)?;
             super::volume::usable(&after, &user, user.may_run())?;
             super::volume::attached_move::unchanged(state, &after, &user)?;
-            super::volume::shared::keeps_root(state, &user, &after, (&user.project, &user.spec))?;
+            state.keeps_root(&user, &after, (&user.project, &user.spec))?;
             fixed::check(state, &after, &user)?;
             super::address::settle(&mut after, &user)?;
             if after.root_pool(&user.project, &user.spec) != state.root_pool(&user.project, &user.spec) {

@@ -50,7 +50,7 @@ pub(super) fn begin(
     fits(state, &found, plan)?;
     let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
     if same_pool {
-        super::volume::shared::keeps_root(state, &found, state, (&plan.project, &plan.spec))?;
+        state.keeps_root(&found, state, (&plan.project, &plan.spec))?;
     }
     let carried =
         if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, (&plan.project, &plan.spec)) };

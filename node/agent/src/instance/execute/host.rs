@@ -261,7 +261,7 @@ async fn start(
     if !has_size(instance, wanted, found)
         && let Err(why) = resize(ctx, view, instance).await
     {
-        // A move has given it a smaller size. It could fill all of the old one, which its project no longer counts.
+        // If the new size is smaller, it could fill all of the old one, which its project no longer counts.
         if view.is_shared_volume(instance.id) && matches!(why, StepError::Refused(_)) {
             return Err(why);
         }

@@ -3,10 +3,10 @@
 use super::{attached_move, key};
 use crate::apply::lookup::open_member;
 use crate::apply::{Outcome, invalid, not_found};
-use crate::instance::{Instance, Kind, Spec};
+use crate::instance::Instance;
 use crate::keys::disk::SOURCE;
 use crate::volume::{CustomVolume, DISK_SIZE};
-use crate::{ClusterState, Epoch, NodeId, ProjectName, Rejected, VolumeId};
+use crate::{ClusterState, Epoch, NodeId, Rejected, VolumeId};
 
 /// Hands over a volume that no instance uses.
 pub(super) fn hand(state: &mut ClusterState, id: VolumeId, epoch: Epoch, to: NodeId) -> Outcome {
@@ -66,24 +66,6 @@ fn held_elsewhere(state: &ClusterState, instance: &Instance) -> Option<(String, 
 /// Whether a file system would shrink. Its holder could fail at that, and its project would count less than it can hold.
 pub(super) fn shrinks(old: Option<u64>, new: Option<u64>) -> bool {
     new.is_some_and(|new| new > 0 && new < old.filter(|old| *old > 0).unwrap_or(DISK_SIZE))
-}
-
-/// Refuses to shrink the root disk of a container, which gets `project`, `spec` and the profiles of `after`.
-pub(in crate::apply) fn keeps_root(
-    before: &ClusterState,
-    found: &Instance,
-    after: &ClusterState,
-    (project, spec): (&ProjectName, &Spec),
-) -> Outcome {
-    let size = |state: &ClusterState, project, spec| state.root_disk(project, spec)?.size;
-    let is_formatted = found.spec.kind == Kind::Container && before.is_shared_volume(found.id);
-    if is_formatted && shrinks(size(before, &found.project, &found.spec), size(after, project, spec)) {
-        let name = &found.name;
-        let why =
-            format!("the root disk of {name} is on shared storage, and cannot shrink: copy it with a smaller size");
-        return Err(invalid("devices", why));
-    }
-    Ok(())
 }
 
 pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {

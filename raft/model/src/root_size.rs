@@ -1,0 +1,68 @@
+//! Root disks that only grow: file systems in shared pools, and the disks of tenants with a quota.
+//!
+//! The state counts a smaller size at once, but the owner may be unable to apply it. The instance would then hold more than
+//! its project counts.
+
+use crate::instance::{Instance, Kind, Spec};
+use crate::keys::{disk, instance::VOLATILE_SNAPSHOT_SIZE};
+use crate::level::LEVEL_10;
+use crate::pool::PoolKind;
+use crate::rejected::{Outcome, invalid};
+use crate::volume::DISK_SIZE;
+use crate::{ClusterState, ProjectName, quota, restriction};
+
+impl ClusterState {
+    /// Returns the size that the root disk of an instance cannot go below in `project`, and the reason.
+    fn least_root(&self, found: &Instance, project: &ProjectName) -> Option<(u64, &'static str)> {
+        if self.feature_level < LEVEL_10 {
+            return None;
+        }
+        let (root, is_container) = (self.root_disk(&found.project, &found.spec)?, found.spec.kind == Kind::Container);
+        let (size, pool) = (root.size.filter(|size| *size > 0), self.pools.get(&root.pool)?);
+        if is_container && self.is_shared_pool(&root.pool) {
+            return Some((size.unwrap_or(DISK_SIZE), "is on shared storage"));
+        }
+        let (project, is_enforced) = (self.projects.get(project)?, !is_container || pool.kind != PoolKind::Dir);
+        let counts = is_enforced && restriction::restricted(project) && quota::limits_disks(project, &root.pool);
+        Some((size.filter(|_| counts)?, "counts for the quota of a restricted project"))
+    }
+
+    fn is_root_below(&self, project: &ProjectName, spec: &Spec, least: u64) -> bool {
+        self.root_disk(project, spec).and_then(|root| root.size).is_some_and(|size| (1..least).contains(&size))
+    }
+
+    /// Refuses to shrink the root disk of an instance, which gets `project`, `spec` and the profiles of `after`.
+    pub(crate) fn keeps_root(&self, found: &Instance, after: &Self, (project, spec): (&ProjectName, &Spec)) -> Outcome {
+        match self.least_root(found, project) {
+            Some((least, why)) if after.is_root_below(project, spec, least) => Err(invalid(
+                "devices",
+                format!("the root disk of {} {why}, and cannot shrink: copy it with a smaller size", found.name),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns `spec` for new content of an instance, with a root device of its own if the disk would shrink otherwise.
+    /// `snapshot` is the spec of a snapshot that is restored.
+    pub fn with_kept_root(&self, found: &Instance, mut spec: Spec, snapshot: Option<&Spec>) -> Spec {
+        let Some((present, _)) = self.least_root(found, &found.project) else { return spec };
+        let least = present.max(snapshot.and_then(|spec| VOLATILE_SNAPSHOT_SIZE.of(&spec.config)).unwrap_or(0));
+        if self.is_root_below(&found.project, &spec, least)
+            && let Some((name, mut root)) = self.root_device(&found.project, &spec)
+        {
+            let size = if least % (1 << 20) == 0 { format!("{}MiB", least >> 20) } else { least.to_string() };
+            root.insert(disk::SIZE.to_string(), size);
+            spec.devices.insert(name, root);
+        }
+        spec
+    }
+
+    /// Returns the spec for a new snapshot. It records the size, as a smaller copy of the instance gets the snapshot too.
+    pub(crate) fn snapshot_spec(&self, found: &Instance) -> Spec {
+        let mut spec = found.spec.clone();
+        if let Some((size, _)) = self.least_root(found, &found.project) {
+            spec.config.insert(VOLATILE_SNAPSHOT_SIZE.to_string(), size.to_string());
+        }
+        spec
+    }
+}
