@@ -156,6 +156,10 @@ pub trait Snapshots: Send + Sync + Debug {
     /// May walk the tree: seconds, not microseconds.
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
+    /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else the
+    /// bytes that would count towards the limit of its files. Fails and takes as long as [`usage`](Self::usage).
+    async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
+
     /// The volume's files as they were at that point.
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error>;
 

@@ -4,6 +4,7 @@
 
 mod bases;
 mod imports;
+mod tenants;
 
 use std::path::Path;
 use std::time::Duration;

@@ -4,14 +4,21 @@
 //! its project counts.
 
 use crate::instance::{Instance, Kind, Spec};
-use crate::keys::{disk, instance::VOLATILE_SNAPSHOT_SIZE};
+use crate::keys::disk;
 use crate::level::LEVEL_10;
 use crate::pool::PoolKind;
+use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::volume::DISK_SIZE;
-use crate::{ClusterState, ProjectName, quota, restriction};
+use crate::{ClusterState, PoolName, ProjectName, quota, restriction};
 
 impl ClusterState {
+    /// Whether the volumes of a project in this pool must not hold more than the sizes that its quota counts.
+    pub fn bounds_disks(&self, project: &ProjectName, pool: &PoolName) -> bool {
+        let has_quota = |project: &Project| restriction::restricted(project) && quota::limits_disks(project, pool);
+        self.feature_level >= LEVEL_10 && self.projects.get(project).is_some_and(has_quota)
+    }
+
     /// Returns the size that the root disk of an instance cannot go below in `project`, and the reason.
     fn least_root(&self, found: &Instance, project: &ProjectName) -> Option<(u64, &'static str)> {
         if self.feature_level < LEVEL_10 {
@@ -22,8 +29,7 @@ impl ClusterState {
         if is_container && self.is_shared_pool(&root.pool) {
             return Some((size.unwrap_or(DISK_SIZE), "is on shared storage"));
         }
-        let (project, is_enforced) = (self.projects.get(project)?, !is_container || pool.kind != PoolKind::Dir);
-        let counts = is_enforced && restriction::restricted(project) && quota::limits_disks(project, &root.pool);
+        let counts = (!is_container || pool.kind != PoolKind::Dir) && self.bounds_disks(project, &root.pool);
         Some((size.filter(|_| counts)?, "counts for the quota of a restricted project"))
     }
 
@@ -43,25 +49,14 @@ impl ClusterState {
     }
 
     /// Returns `spec` for new content of an instance, with a root device of its own if the disk would shrink otherwise.
-    /// `snapshot` is the spec of a snapshot that is restored.
-    pub fn with_kept_root(&self, found: &Instance, mut spec: Spec, snapshot: Option<&Spec>) -> Spec {
-        let Some((present, _)) = self.least_root(found, &found.project) else { return spec };
-        let least = present.max(snapshot.and_then(|spec| VOLATILE_SNAPSHOT_SIZE.of(&spec.config)).unwrap_or(0));
+    pub fn with_kept_root(&self, found: &Instance, mut spec: Spec) -> Spec {
+        let Some((least, _)) = self.least_root(found, &found.project) else { return spec };
         if self.is_root_below(&found.project, &spec, least)
             && let Some((name, mut root)) = self.root_device(&found.project, &spec)
         {
             let size = if least % (1 << 20) == 0 { format!("{}MiB", least >> 20) } else { least.to_string() };
             root.insert(disk::SIZE.to_string(), size);
             spec.devices.insert(name, root);
-        }
-        spec
-    }
-
-    /// Returns the spec for a new snapshot. It records the size, as a smaller copy of the instance gets the snapshot too.
-    pub(crate) fn snapshot_spec(&self, found: &Instance) -> Spec {
-        let mut spec = found.spec.clone();
-        if let Some((size, _)) = self.least_root(found, &found.project) {
-            spec.config.insert(VOLATILE_SNAPSHOT_SIZE.to_string(), size.to_string());
         }
         spec
     }

@@ -147,6 +147,10 @@ impl Snapshots for SharedPool {
         Err(Error::unsupported(format!("snapshot {snapshot}"), "its usage is not tracked on shared storage"))
     }
 
+    async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        Ok(self.look_at_manifest(id).await?.snapshot(snapshot)?.state.size)
+    }
+
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         self.enter(id, Access::Change).await?.view(point).await
     }

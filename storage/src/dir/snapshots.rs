@@ -55,6 +55,21 @@ impl Snapshots for DirStore {
         .await
     }
 
+    async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        if let Some(length) = self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await? {
+            return Ok(length);
+        }
+        self.blocking("measure snapshot", move |inner| {
+            let directory = inner.stored(id, Point::Snapshot(snapshot))?.directory;
+            let counted = inner.abilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
+            match counted.map_err(|error| inner.failed("measure snapshot", error))? {
+                Some(counted) => Ok(counted),
+                None => inner.measure(&directory, &format!("snapshot {snapshot}")),
+            }
+        })
+        .await
+    }
+
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         self.blocking("view volume", move |inner| inner.view(id, point)).await
     }

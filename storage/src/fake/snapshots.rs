@@ -79,6 +79,10 @@ impl Snapshots for FakeStore {
         self.directory_at(&state, id, Point::Snapshot(snapshot)).map(|_| 4096)
     }
 
+    async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        Ok(self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await?.unwrap_or(4096))
+    }
+
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let state = self.enter("view")?;
         Ok(TreeView::new(self.directory_at(&state, id, point)?, None, None))

@@ -93,6 +93,7 @@ async fn restores(subject: &Subject) {
     }
     disk.write("c");
     ok(store.volumes.resize(volume.id, Some(2 * GIB), Accounting::default()).await);
+    assert_eq!(ok(store.snapshots.size(volume.id, taken[0]).await), GIB);
     for (snapshot, expect) in [(taken[1], "bb"), (taken[0], "aa"), (taken[1], "bb")] {
         let disk = Disk::of(store.snapshots.restore(volume.id, snapshot).await);
         assert_eq!((disk.read().as_str(), disk.size), (expect, GIB), "it is as it was");

@@ -48,6 +48,7 @@ async fn missing_objects(subject: &Subject) {
     for missing in [
         kind(snapshots.restore(id, snapshot).await),
         kind(snapshots.usage(id, snapshot).await),
+        kind(snapshots.size(id, snapshot).await),
         kind(snapshots.view(id, Point::Snapshot(snapshot)).await),
     ] {
         assert_eq!(missing, ErrorKind::NotFound);
@@ -72,6 +73,9 @@ async fn restores(subject: &Subject) {
     assert_eq!(ok(snapshots.list(id).await), taken, "oldest first");
     if let Err(error) = snapshots.usage(id, taken[1]).await {
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+    }
+    if let Some(size) = size {
+        assert!((1..=size).contains(&ok(snapshots.size(id, taken[1]).await)));
     }
     views(subject, id, taken[0]).await;
 

@@ -120,6 +120,18 @@ impl Snapshots for ZfsStore {
         Ok(self.find_snapshot(id, snapshot).await?.used)
     }
 
+    async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
+        let length = self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await?;
+        self.destroy_released_views().await;
+        if let Some(length) = length {
+            return Ok(length);
+        }
+        let found = self.zfs.get(&self.find_snapshot(id, snapshot).await?.name(), &["referenced"]).await?;
+        found
+            .and_then(|found| found.bytes("referenced"))
+            .ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
+    }
+
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         self.destroy_released_views().await;
         self.require(id).await?;

@@ -37,7 +37,7 @@ pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
             new.devices.insert(name, root);
         }
     }
-    let new = view.with_kept_root(copy, new, None);
+    let new = view.with_kept_root(copy, new);
     Spec { kind: present.kind, origin: present.origin.clone(), ephemeral: present.ephemeral, ..new }
 }
 

@@ -90,6 +90,7 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
 }
 
 async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
+    check_quota(store, volume, snapshot).await?;
     store.snapshots.restore(volume.id, snapshot).await?;
     // A disk has the size of the snapshot now. An instance gets that configuration back too, but a custom volume does not.
     if let Record::Custom(custom) = volume.record
@@ -98,6 +99,24 @@ async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Res
         store.volumes.resize(volume.id, custom.size(), layout::volume_accounting(custom)).await?;
     }
     Ok(())
+}
+
+/// Refuses a snapshot that is larger than the size that a tenant's quota counts for the volume. A volume may have shrunk
+/// since, or be a smaller copy, and a backup file can claim any size: only the pool knows.
+async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
+    if !volume.state.bounds_disks(volume.project(), &pool(volume)?) {
+        return Ok(());
+    }
+    let Some(size) = in_place(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
+    let needed = store.snapshots.size(volume.id, snapshot).await?;
+    // File systems let a full volume exceed its limit slightly, and disks are rounded up.
+    if needed <= size.saturating_add(size / 10 + (1 << 20)) {
+        return Ok(());
+    }
+    Err(StepError::Refused(format!(
+        "the snapshot needs {}MiB, more than the size that counts for the project's disk quota: raise the size of {volume} first",
+        needed.div_ceil(1 << 20)
+    )))
 }
 
 /// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.

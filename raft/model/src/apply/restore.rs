@@ -40,7 +40,7 @@ pub(super) fn begin(
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
     super::copy_source::not_a_source(state, id, None)?;
-    let spec = state.with_kept_root(&found, spec.clone(), Some(&wanted.spec));
+    let spec = state.with_kept_root(&found, spec.clone());
     replace_spec(state, &found, &spec)?;
     // Members of earlier releases keep none.
     let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(found.spec));

@@ -138,7 +138,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
             VolumeCommand::AddSnapshot(Box::new(snapshot)).apply(state)
         })?;
     }
-    let mut spec = state.snapshot_spec(&found);
+    let mut spec = found.spec.clone();
     if has_memory {
         crate::quota::record_memory_size(state, &found, &mut spec.config);
         spec.config.insert(VOLATILE_LAST_STATE_MEMORY.to_string(), id.to_string());

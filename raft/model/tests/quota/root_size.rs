@@ -72,19 +72,6 @@ fn neither_an_update_nor_a_restore_shrinks_it() {
 }
 
 #[test]
-fn a_snapshot_that_is_larger_than_its_instance_counts_once_it_is_restored() {
-    let mut state = tenant(Kind::Container, PoolKind::Zfs);
-    for command in [quota(false, "300MiB"), profile(&[], &root("8MiB")), quota(true, "100MiB")] {
-        state.apply(&command).unwrap();
-    }
-    refused(&mut state, &restore(Kind::Container), "limits.disk", &["200MiB"]);
-    for command in [quota(true, "300MiB"), restore(Kind::Container)] {
-        state.apply(&command).unwrap();
-    }
-    assert_eq!(used(&state), 200);
-}
-
-#[test]
 fn a_size_that_is_not_enforced_can_be_lowered() {
     let mut state = tenant(Kind::Container, PoolKind::Dir);
     state.apply(&own(Kind::Container, "8MiB")).unwrap();

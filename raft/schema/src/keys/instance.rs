@@ -268,8 +268,6 @@ table! {
         only(VirtualMachine);
     VOLATILE_REFRESH_SOURCE: OptionalKey<String> = "volatile.refresh.source", TEXT, "",
         "Checksum of the configuration that the last refresh from another server has sent.", live;
-    VOLATILE_SNAPSHOT_SIZE: OptionalKey<u64> = "volatile.snapshot.size", text(), "",
-        "Snapshots: the size in bytes of a root disk that cannot shrink.", live;
     VOLATILE_UUID: OptionalKey<Uuid> = "volatile.uuid",
         text(), "", "UUID of the instance.", live;
     VOLATILE_UUID_GENERATION: OptionalKey<Uuid> = "volatile.uuid.generation", text(), "",
