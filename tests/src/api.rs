@@ -1,6 +1,7 @@
 //! A blocking API client: plain HTTP/1.1 over a node's unix socket. It shares no code with the product, so a mistake
 //! that the server and the client library have in common cannot hide.
 
+use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -41,10 +42,15 @@ impl Answer {
     }
 }
 
+/// What a [`Connection`] runs over.
+pub trait Transport: Read + Write + Debug + Send {}
+
+impl<T: Read + Write + Debug + Send> Transport for T {}
+
 /// One connection, kept alive between requests.
 #[derive(Debug)]
 pub struct Connection {
-    stream: BufReader<UnixStream>,
+    stream: BufReader<Box<dyn Transport>>,
 }
 
 impl Connection {
@@ -54,7 +60,11 @@ impl Connection {
         let stream = UnixStream::connect(socket).with_context(|| format!("connect to {}", socket.display()))?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
-        Ok(Self { stream: BufReader::new(stream) })
+        Ok(Self::over(stream))
+    }
+
+    pub fn over(stream: impl Transport + 'static) -> Self {
+        Self { stream: BufReader::new(Box::new(stream)) }
     }
 
     /// Sends one request and reads its response.

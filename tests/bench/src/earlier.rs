@@ -124,9 +124,8 @@ fn requests(report: &mut Report, sides: &Sides) -> Result<()> {
         })?;
     }
     let client = tls::Client::new()?;
-    let certificate = json!({"type": "client", "name": "bench", "certificate": client.certificate()});
     for side in sides.both() {
-        side.api().run("POST", "/1.0/certificates", &certificate)?;
+        client.register(&side.api())?;
     }
     sides.compare(report, "10 cold mTLS connections with GET /1.0", MANY, |side, _| {
         side.cost(|| (0..10).try_for_each(|_| client.get_server(&side.leader().api_address())))

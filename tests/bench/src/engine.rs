@@ -27,7 +27,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let bed = Testbed::cluster(&Options::real(1))?;
     let node = &bed.nodes[0];
     let [ours, bare] = starts(&bed, STARTS)?;
-    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.2));
+    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.15));
     let figure = format!("container start: p99 of {STARTS}");
     report.ratio((&figure, "ms"), &ours.p99(), ("bare lxc-start", &bare.p99()), None);
     create(report, node)

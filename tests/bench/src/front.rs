@@ -88,8 +88,7 @@ fn connections(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
     let client = tls::Client::new()?;
     for side in sides(comparison) {
         comparison.run_only(side.is_incus)?;
-        let certificate = json!({"type": "client", "name": "bench", "certificate": client.certificate()});
-        side.api.run("POST", "/1.0/certificates", &certificate)?;
+        client.register(&side.api)?;
     }
     let samples = comparison.measure(ROUNDS, |side| {
         (0..20).map(|_| timed(|| client.get_server(&side.https))).collect::<Result<Vec<_>>>().map(|t| t.concat())

@@ -36,6 +36,11 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let lists: Sample = (0..LISTS).map(|_| timed_list(&many.api(), MANY)).collect::<Result<_>>()?;
     report.check("list of 5,000, recursion 2", &lists, "ms", Target::AtMost(60.0));
     report.note("memory with 100, after the writes", &Daemons::of([few]).memory()?, "MB");
-    report.note("memory with 5,000, after the writes and lists", &Daemons::of([many]).memory()?, "MB");
+    report.check(
+        "memory with 5,000, after the writes and lists",
+        &Daemons::of([many]).memory()?,
+        "MB",
+        Target::AtMost(120.0),
+    );
     Ok(())
 }

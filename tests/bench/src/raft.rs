@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::daemons::{self, Daemons};
 use super::etcd::{self, Etcd};
 use super::window::{self, Series, Window};
-use super::{Report, Sample, Target, program, repeats};
+use super::{Report, Sample, Target, program, repeats, tls};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{self, Node, Options, Testbed};
 use basalt_tests::{host, wait};
@@ -57,15 +57,17 @@ fn size(report: &mut Report, bed: &Testbed) -> Result<()> {
 
 fn compare_with_etcd(report: &mut Report, bed: &Testbed, runtime: &Runtime) -> Result<()> {
     let mut etcd = runtime.block_on(Etcd::start(bed))?;
-    for (clients, target) in [(1, 1.0), (16, 1.5)] {
+    let client = tls::Client::new()?;
+    client.register(&bed.nodes[0].api())?;
+    for (clients, target) in [(1, 1.2), (16, 1.5)] {
         let mut puts = Puts::default();
         for round in 0..ROUNDS {
             if round % 2 == 0 {
-                puts.add_basalt(bed, &etcd, clients)?;
+                puts.add_basalt(bed, &etcd, clients, &client)?;
                 puts.add_etcd(bed, &etcd, clients, runtime)?;
             } else {
                 puts.add_etcd(bed, &etcd, clients, runtime)?;
-                puts.add_basalt(bed, &etcd, clients)?;
+                puts.add_basalt(bed, &etcd, clients, &client)?;
             }
         }
         puts.report(report, clients, Target::AtLeast(target));
@@ -80,11 +82,12 @@ fn compare_with_etcd(report: &mut Report, bed: &Testbed, runtime: &Runtime) -> R
     wait_writable(bed)
 }
 
-/// Writes by the same number of clients: through Basalt's leader and a follower, and to etcd by gRPC and by HTTP.
+/// Writes by the same number of clients: through Basalt's leader, a follower and the leader's HTTPS port, and to etcd by gRPC and by HTTP.
 #[derive(Debug, Default)]
 struct Puts {
     ours: Series,
     follower: Series,
+    certificate: Series,
     etcd: Series,
     gateway: Series,
     /// Syncs of the logs of all three members, for each put.
@@ -93,7 +96,7 @@ struct Puts {
 }
 
 impl Puts {
-    fn add_basalt(&mut self, bed: &Testbed, etcd: &Etcd, clients: usize) -> Result<()> {
+    fn add_basalt(&mut self, bed: &Testbed, etcd: &Etcd, clients: usize, client: &tls::Client) -> Result<()> {
         etcd.signal(Signal::SIGSTOP)?;
         bed.nodes.iter().try_for_each(Node::thaw)?;
         wait_writable(bed)?;
@@ -104,6 +107,7 @@ impl Puts {
         self.our_syncs.push((syncs()? - before) / window.throughput.operations);
         self.ours.add(&window);
         self.follower.add(&window::patches(&bed.follower()?.api(), &daemons, clients)?);
+        self.certificate.add(&window::tls_patches(bed.leader()?, client, &daemons, clients)?);
         Ok(())
     }
 
@@ -135,6 +139,7 @@ impl Puts {
         // Like for like: HTTP, JSON and the same client on both sides.
         ours.ratio(report, &name(", as HTTP"), ("etcd by HTTP", &self.gateway), None);
         self.follower.note(report, &name(", through a follower"));
+        self.certificate.ratio(report, &name(", with a certificate"), ("Unix socket", ours), None);
     }
 }
 

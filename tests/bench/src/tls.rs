@@ -1,4 +1,4 @@
-//! A client that makes a new mutual TLS connection for each request.
+//! A client with a certificate. Each of its connections makes a full handshake.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use basalt_tests::api::Api;
 use base64::Engine;
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, Stream};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
+use serde_json::json;
 
 /// A client with its own certificate.
 #[derive(Debug)]
@@ -38,9 +40,26 @@ impl Client {
         Ok(Client { config: Arc::new(config), certificate })
     }
 
-    /// The certificate in the format of `POST /1.0/certificates`: base64 of its DER form.
-    pub fn certificate(&self) -> String {
-        base64::engine::general_purpose::STANDARD.encode(&self.certificate)
+    /// Adds its certificate to a server's trust store.
+    ///
+    /// # Errors
+    /// If the server refuses it.
+    pub fn register(&self, api: &Api) -> Result<()> {
+        let certificate = base64::engine::general_purpose::STANDARD.encode(&self.certificate);
+        api.run("POST", "/1.0/certificates", &json!({"type": "client", "name": "bench", "certificate": certificate}))
+            .map(drop)
+    }
+
+    /// Opens a connection. The handshake is part of its first request.
+    ///
+    /// # Errors
+    /// If the server cannot be reached.
+    pub fn connect(&self, address: &str) -> Result<StreamOwned<ClientConnection, TcpStream>> {
+        let tcp = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
+        tcp.set_nodelay(true)?;
+        tcp.set_read_timeout(Some(Duration::from_secs(10)))?;
+        let name = ServerName::try_from("bench").context("a name")?;
+        Ok(StreamOwned::new(ClientConnection::new(Arc::clone(&self.config), name).context("a connection")?, tcp))
     }
 
     /// Connects, sends `GET /1.0`, and checks that the server responds as to a trusted client.
@@ -48,12 +67,7 @@ impl Client {
     /// # Errors
     /// If it does not, or there is no response.
     pub fn get_server(&self, address: &str) -> Result<()> {
-        let mut tcp = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
-        tcp.set_nodelay(true)?;
-        tcp.set_read_timeout(Some(Duration::from_secs(10)))?;
-        let name = ServerName::try_from("bench").context("a name")?;
-        let mut connection = ClientConnection::new(Arc::clone(&self.config), name).context("a connection")?;
-        let mut tls = Stream::new(&mut connection, &mut tcp);
+        let mut tls = self.connect(address)?;
         tls.write_all(b"GET /1.0 HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")?;
         let mut response = Vec::new();
         // Some servers close the TCP connection without closing the TLS session first.

@@ -6,8 +6,9 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::daemons::{Daemons, Throughput};
-use super::{Report, Sample, Target, in_parallel};
-use basalt_tests::api::Api;
+use super::{Report, Sample, Target, in_parallel, tls};
+use basalt_tests::api::{Api, Connection};
+use basalt_tests::testbed::Node;
 
 pub(super) const LENGTH: Duration = Duration::from_secs(1);
 
@@ -78,9 +79,15 @@ pub(super) fn patches(api: &Api, daemons: &Daemons, clients: usize) -> Result<Wi
     requests(api, daemons, clients, &patch)
 }
 
+/// The same through a member's HTTPS port.
+pub(super) fn tls_patches(node: &Node, client: &tls::Client, daemons: &Daemons, clients: usize) -> Result<Window> {
+    let connect = || client.connect(&node.api_address()).map(Connection::over);
+    requests_over((&node.api(), &connect), daemons, clients, &patch)
+}
+
 /// Makes `count` such changes as one client.
 pub(super) fn patch_times(api: &Api, client: usize, count: usize) -> Result<()> {
-    one_client(api, client, |done| done < count, &patch).map(drop)
+    one_client((api, api.connect()?), client, |done| done < count, &patch).map(drop)
 }
 
 fn patch(client: usize, value: String) -> (&'static str, String, Value) {
@@ -96,11 +103,22 @@ pub(super) fn value(number: usize) -> String {
 type BuildRequest = dyn Fn(usize, String) -> (&'static str, String, Value) + Sync;
 
 pub(super) fn requests(api: &Api, daemons: &Daemons, clients: usize, request: &BuildRequest) -> Result<Window> {
+    requests_over((api, &|| api.connect()), daemons, clients, request)
+}
+
+fn requests_over(
+    (api, connect): (&Api, &(dyn Fn() -> Result<Connection> + Sync)),
+    daemons: &Daemons,
+    clients: usize,
+    request: &BuildRequest,
+) -> Result<Window> {
     Window::of(daemons, || {
         let end = Instant::now() + LENGTH;
         std::thread::scope(|scope| {
             let running: Vec<_> = (0..clients)
-                .map(|client| scope.spawn(move || one_client(api, client, |_| Instant::now() < end, request)))
+                .map(|client| {
+                    scope.spawn(move || one_client((api, connect()?), client, |_| Instant::now() < end, request))
+                })
                 .collect();
             running.into_iter().map(|c| c.join().expect("a client does not panic")).collect()
         })
@@ -109,12 +127,11 @@ pub(super) fn requests(api: &Api, daemons: &Daemons, clients: usize, request: &B
 
 /// `goes_on` gets the number of requests so far.
 fn one_client(
-    api: &Api,
+    (api, mut connection): (&Api, Connection),
     client: usize,
     goes_on: impl Fn(usize) -> bool,
     request: &BuildRequest,
 ) -> Result<Vec<Duration>> {
-    let mut connection = api.connect()?;
     let mut times = Vec::new();
     while goes_on(times.len()) {
         let (method, path, body) = request(client, value(times.len()));
