@@ -15,7 +15,7 @@ use super::{
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 25] = [
+const PARTS: [Part; 26] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -30,6 +30,7 @@ const PARTS: [Part; 25] = [
     ("live", live::measure),
     ("files", live::files::measure),
     ("machines", vms::measure),
+    ("transfer", vms::transfer::measure),
     ("micro", micro::measure),
     ("streams", streams::measure),
     ("backups", backups::measure),

@@ -7,8 +7,10 @@
 //! ```
 
 mod bare;
+mod console;
 mod many;
 mod start;
+pub mod transfer;
 mod writes;
 
 use anyhow::Result;

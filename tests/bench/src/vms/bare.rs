@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use basalt_tests::testbed::Node;
 use basalt_tests::{census, host, wait};
 use serde_json::{Value, json};
@@ -47,9 +47,9 @@ impl Original {
 }
 
 /// A command line for bare QEMU.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Line {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     arguments: Vec<String>,
 }
 
@@ -58,6 +58,20 @@ impl Line {
     pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
         let (from, to) = (from.to_string_lossy(), to.to_string_lossy());
         self.arguments.iter_mut().for_each(|argument| *argument = argument.replace(&*from, &to));
+        self
+    }
+
+    pub(super) fn with(mut self, arguments: &[&str]) -> Self {
+        self.arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
+        self
+    }
+
+    /// For a VM that can migrate within one host.
+    pub(super) fn without_vsock(mut self) -> Self {
+        let is_vsock = |value: &String| value.contains("id=vsock,") || value.contains(r#""id":"vsock""#);
+        while let Some(at) = self.arguments.iter().position(is_vsock) {
+            self.arguments.drain(at - 1..=at);
+        }
         self
     }
 
@@ -77,7 +91,7 @@ impl Line {
         self
     }
 
-    /// Starts the VM in the node's namespaces, and lets it run.
+    /// Starts the VM in the node's namespaces, and lets it run: an incoming one, once it has arrived.
     pub(super) fn start(&self, node: &Node) -> Result<Bare> {
         let directory = &self.directory;
         // Left by the start before.
@@ -92,9 +106,8 @@ impl Line {
         let qemu = Running(command.spawn().context("start bare QEMU")?);
         // Only QEMU may keep the socket, so that its end is noticed.
         drop(command);
-        resume(&control)
-            .with_context(|| format!("bare QEMU: {}", std::fs::read_to_string(&log).unwrap_or_default()))?;
-        Ok(Bare { qemu, _vsock: vsock })
+        Bare::resume(qemu, vsock, &control)
+            .with_context(|| format!("bare QEMU: {}", std::fs::read_to_string(&log).unwrap_or_default()))
     }
 
     /// Starts the program that provides vsock, if the VM needs one.
@@ -117,32 +130,44 @@ impl Line {
     }
 }
 
-/// Lets a VM run as soon as its QEMU answers.
-fn resume(control: &Path) -> Result<()> {
-    let mut socket = UnixStream::connect(control)?;
-    socket.set_read_timeout(Some(LIMIT))?;
-    let mut lines = BufReader::new(socket.try_clone()?).lines();
-    // Commands that come before its greeting may be lost.
-    lines.next().context("it has ended")??;
-    socket.write_all(br#"{"execute": "qmp_capabilities"} {"execute": "cont"}"#)?;
-    for line in lines {
-        let message: Value = serde_json::from_str(&line?)?;
-        ensure!(message["error"].is_null(), "{message}");
-        if message["event"] == "RESUME" {
-            return Ok(());
-        }
-    }
-    bail!("it has ended")
-}
-
 /// A running VM. Dropping it kills it.
 #[derive(Debug)]
 pub(super) struct Bare {
     qemu: Running,
     _vsock: Option<Running>,
+    monitor: BufReader<UnixStream>,
 }
 
 impl Bare {
+    /// Lets a VM run as soon as its QEMU answers.
+    fn resume(qemu: Running, vsock: Option<Running>, control: &Path) -> Result<Self> {
+        let socket = UnixStream::connect(control)?;
+        socket.set_read_timeout(Some(LIMIT))?;
+        let mut bare = Bare { qemu, _vsock: vsock, monitor: BufReader::new(socket) };
+        // Commands that come before its greeting may be lost.
+        bare.message()?;
+        bare.run("qmp_capabilities", json!({}))?;
+        bare.run("cont", json!({}))?;
+        Ok(bare)
+    }
+
+    /// Runs a QMP command.
+    pub(super) fn run(&mut self, command: &str, arguments: Value) -> Result<()> {
+        let mut request = json!({"execute": command});
+        request["arguments"] = arguments;
+        self.monitor.get_mut().write_all(request.to_string().as_bytes())?;
+        while self.message().context(command.to_owned())?["return"].is_null() {}
+        Ok(())
+    }
+
+    fn message(&mut self) -> Result<Value> {
+        let mut line = String::new();
+        ensure!(self.monitor.read_line(&mut line)? > 0, "it has ended");
+        let message: Value = serde_json::from_str(&line)?;
+        ensure!(message["error"].is_null(), "{message}");
+        Ok(message)
+    }
+
     pub(super) fn pid(&self) -> i32 {
         self.qemu.0.id().cast_signed()
     }

@@ -1,21 +1,19 @@
 //! Guest writes to a file-backed disk. Our VM and a copy of it in bare QEMU use the same file, and run alternately.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::bare::Original;
+use super::console::Console;
 use super::turns;
 use crate::{Report, Sample, Target, repeats};
-use basalt_tests::migration::{self, BOOT};
 use basalt_tests::testbed::Testbed;
-use basalt_tests::{host, wait};
+use basalt_tests::{host, migration};
 
 const NAME: &str = "writer";
 const ROUNDS: usize = repeats(8);
@@ -58,27 +56,22 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
 /// A guest, and the shell on its serial port.
 struct Guest {
     qemu: Pid,
-    console: UnixStream,
+    console: Console,
     rates: Sample,
 }
 
 impl Guest {
     /// Waits for the shell of the VM with this runtime directory.
     fn of(qemu: i32, directory: &Path) -> Result<Self> {
-        let log = directory.join("console.log");
-        wait::until_true("the guest has a shell", BOOT, || {
-            Ok(String::from_utf8_lossy(&std::fs::read(&log)?).contains("built-in shell"))
-        })?;
-        let console = UnixStream::connect(directory.join("console.sock")).context("the guest's console")?;
-        console.set_read_timeout(Some(BOOT))?;
-        Ok(Guest { qemu: Pid::from_raw(qemu), console, rates: Sample::default() })
+        Ok(Guest { qemu: Pid::from_raw(qemu), console: Console::after_boot(directory)?, rates: Sample::default() })
     }
 
     /// Finds the disk by its size, as disks get their names in any order. Waits for the agent in the guest, whose start
     /// would slow down the first rounds. The first writes give the file its blocks.
     fn prepare(&mut self) -> Result<()> {
-        self.run(&format!("disk=$(grep -lx {} /sys/block/*/size | cut -d/ -f4); [ -b /dev/$disk ]", MEBIBYTES << 11))?;
-        self.run("until pidof incus-agent lxd-agent; do sleep 1; done")?;
+        self.console
+            .run(&format!("disk=$(grep -lx {} /sys/block/*/size | cut -d/ -f4); [ -b /dev/$disk ]", MEBIBYTES << 11))?;
+        self.console.run("until pidof incus-agent lxd-agent; do sleep 1; done")?;
         self.write().map(drop)
     }
 
@@ -93,20 +86,7 @@ impl Guest {
 
     fn write(&mut self) -> Result<Duration> {
         let begun = Instant::now();
-        self.run(&format!("dd if=/dev/zero of=/dev/$disk bs=1M count={MEBIBYTES} oflag=direct conv=fsync"))?;
+        self.console.run(&format!("dd if=/dev/zero of=/dev/$disk bs=1M count={MEBIBYTES} oflag=direct conv=fsync"))?;
         Ok(begun.elapsed())
-    }
-
-    fn run(&mut self, command: &str) -> Result<()> {
-        // The quotes keep the echo of what is typed from looking like the answer.
-        self.console.write_all(format!("{command}; echo \"=$?= en\"ded\r").as_bytes())?;
-        let (mut said, mut buffer) = (String::new(), [0; 4096]);
-        while !said.contains("= ended") {
-            let length = self.console.read(&mut buffer).with_context(|| format!("{command}: {said}"))?;
-            ensure!(length > 0, "the guest has ended: {said}");
-            said.push_str(&String::from_utf8_lossy(&buffer[..length]));
-        }
-        ensure!(said.contains("=0= ended"), "{said}");
-        Ok(())
     }
 }
