@@ -87,11 +87,48 @@ fn is_refused(stderr: &str) -> bool {
 }
 
 fn is_missing(stderr: &str) -> bool {
-    let is_absent = |line: &str| line.contains("(2) No such file or directory") || line.starts_with("No such key");
-    stderr.lines().next_back().is_some_and(is_absent) && !is_refused(stderr) && !is_without_pool(stderr)
+    let mut own = stderr.lines().filter(|line| !line.is_empty() && !is_logged(line));
+    let is_absent = own.clone().any(|line| line.starts_with("No such key"))
+        || own.next_back().is_some_and(|line| line.contains("(2) No such file or directory"));
+    is_absent && !is_refused(stderr) && !is_without_pool(stderr)
+}
+
+/// Whether a line begins with a time. Ceph's libraries log such lines at any moment, also after the program's own message.
+fn is_logged(line: &str) -> bool {
+    line.split_once('T')
+        .is_some_and(|(date, _)| date.len() == 10 && date.bytes().all(|b| b.is_ascii_digit() || b == b'-'))
 }
 
 /// Whether the OSD pool does not exist.
 pub(super) fn is_without_pool(stderr: &str) -> bool {
     stderr.lines().any(|line| line.contains("error opening pool") && line.contains("(2) "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOG: &str = "2027-01-04T21:48:52.213+0000 7fcf610446c0 -1 monclient: handle_auth_reply_more no authorizer?\n";
+
+    #[test]
+    fn a_log_line_does_not_hide_a_missing_object() {
+        for message in
+            ["error getting omap key set p/vol.1: (2) No such file or directory\n", "No such key: p/vol.1/1\n"]
+        {
+            // Another thread writes the log, so it can also come between two parts of the message.
+            for at in [0, message.find("vol").unwrap(), message.len() - 1, message.len()] {
+                let stderr = format!("{}{LOG}{}", &message[..at], &message[at..]);
+                assert!(is_missing(&stderr), "{stderr}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_missing_file_in_the_log_is_not_a_missing_object() {
+        let log = "2027-01-04T21:48:52.213+0000 7fcf610446c0 -1 auth: unable to find a keyring: (2) No such file or directory\n";
+        let message = "error getting omap key set p/vol.1: (5) Input/output error\n";
+        for stderr in [format!("{log}{message}"), format!("{message}{log}")] {
+            assert!(!is_missing(&stderr), "{stderr}");
+        }
+    }
 }
