@@ -23,6 +23,8 @@ use crate::register::{self, Entry, Key};
 
 /// How long a member that is online may take to flush and release a volume. Then it is fenced.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+/// More than the 30 s for which Ceph keeps the watch of a client that has ended.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// What a call does with a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +191,16 @@ impl Volume<'_> {
         // They would keep the images from being removed.
         let clients: Vec<&str> = keys.iter().filter(|key| !ended.contains(key)).filter_map(Key::address).collect();
         self.fence_clients(&clients).await?;
-        self.remove_images(up_to, |_| false).await?;
+        let begun = Instant::now();
+        loop {
+            match self.remove_images(up_to, |_| false).await {
+                // Clients of temporary images are not recorded, and one that has crashed counts until its watch expires.
+                Err(Error::Busy { .. }) if begun.elapsed() < WATCH_TIMEOUT => {
+                    tokio::time::sleep(WATCH_TIMEOUT / 20).await
+                }
+                removed => break removed?,
+            }
+        }
         if up_to == ALL {
             self.register().destroy().await?;
         } else {

@@ -111,6 +111,12 @@ impl Host {
     pub(crate) fn daemon(&self, id: VolumeId) -> String {
         std::fs::read_to_string(self.storage.pool_dir(&name()).join(format!("devices/{id}/pid"))).unwrap()
     }
+
+    /// The process that serves the only temporary export.
+    pub(crate) fn scratch_daemon(&self) -> String {
+        let exports = std::fs::read_dir(self.storage.pool_dir(&name()).join("tmp")).unwrap();
+        exports.flatten().find_map(|export| std::fs::read_to_string(export.path().join("pid")).ok()).unwrap()
+    }
 }
 
 fn name() -> PoolName {

@@ -6,11 +6,11 @@ use basalt_facility::{ceph, require};
 use basalt_model::Epoch;
 use basalt_runtime::chain;
 use basalt_storage::testing::make_files;
-use basalt_storage::{ErrorKind, Origin};
+use basalt_storage::{Built, Content, ErrorKind, NewVolume, Origin};
 use uuid::Uuid;
 
 use super::Bed;
-use crate::bed::{Host, id};
+use crate::bed::{Host, id, signal};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "starts another Ceph"]
@@ -101,4 +101,19 @@ async fn a_full_pool_refuses_volumes_and_leaks_none() {
     assert_eq!(bed.ceph.run("rados -p p ls").matches("rbd_data").count(), 0);
     tokio::time::sleep(Duration::from_secs(5)).await;
     make().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits until Ceph drops a watch"]
+async fn a_volume_is_destroyed_after_the_client_of_its_build_was_killed() {
+    require!(ceph::missing());
+    let bed = Bed::start();
+    let host = bed.host(1);
+    let (store, volume) = (host.open().await, NewVolume::custom(id(), Epoch(1), Content::Block, Some(16 << 20)));
+    let Built::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
+    build.state(false, Some(16 << 20)).await.unwrap();
+    signal(&host.scratch_daemon(), "KILL");
+    drop(build);
+    store.volumes.destroy(volume.id).await.unwrap();
+    assert_eq!(bed.images(), 0);
 }
