@@ -31,7 +31,7 @@ const RECOVERY: Duration = Duration::from_secs(30);
 /// When a step fails.
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("three voters: Basalt and etcd on the same disk and links");
-    let bed = Testbed::cluster(&Options::fake(3))?;
+    let bed = Testbed::cluster(&Options { host_link: true, ..Options::fake(3) })?;
     std::thread::sleep(daemons::UNTIL_IDLE);
     report.check("idle basaltd, resident memory", &Daemons::of(&bed.nodes).memory()?, "MB", Target::AtMost(30.0));
     size(report, &bed)?;
@@ -82,7 +82,8 @@ fn compare_with_etcd(report: &mut Report, bed: &Testbed, runtime: &Runtime) -> R
     wait_writable(bed)
 }
 
-/// Writes by the same number of clients: through Basalt's leader, a follower and the leader's HTTPS port, and to etcd by gRPC and by HTTP.
+/// Writes by the same number of clients: through Basalt's leader, a follower and the leader's HTTPS port, and to etcd by gRPC
+/// and by HTTP.
 #[derive(Debug, Default)]
 struct Puts {
     ours: Series,

@@ -79,7 +79,7 @@ pub(super) fn patches(api: &Api, daemons: &Daemons, clients: usize) -> Result<Wi
     requests(api, daemons, clients, &patch)
 }
 
-/// The same through a member's HTTPS port.
+/// The same through a member's HTTPS port. Its testbed needs a `host_link`, or the connection takes the default route.
 pub(super) fn tls_patches(node: &Node, client: &tls::Client, daemons: &Daemons, clients: usize) -> Result<Window> {
     let connect = || client.connect(&node.api_address()).map(Connection::over);
     requests_over((&node.api(), &connect), daemons, clients, &patch)
