@@ -264,7 +264,10 @@ fn a_vm_is_migrated_copied_and_survives_its_frozen_member(driver: &str) {
     let continues = || {
         exec(&cli, "v1", "sync; echo 3 > /proc/sys/vm/drop_caches");
         let seen = last(&counted(third).unwrap()).unwrap();
-        wait::until_true("it counts", 30 * SECOND, || Ok(last(&counted(third)?)? > seen)).unwrap();
+        let counts = wait::until_true("it counts", 30 * SECOND, || Ok(last(&counted(third)?)? > seen));
+        let state = "date; stat -c %y /root/begun /root/count; ps; cat /proc/tty/driver/serial /proc/interrupts; \
+                     for pid in $(pidof sh dd sync sleep); do echo $pid; cat /proc/$pid/stack; done; dmesg | tail -n 20";
+        assert!(counts.is_ok(), "{counts:?}\n{}", exec(&cli, "v1", state));
         assert_eq!(run(&counted(third).unwrap()), run(&before), "the counter has restarted");
     };
     incus("snapshot create v1 s1");
