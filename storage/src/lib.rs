@@ -34,7 +34,6 @@ pub mod copy;
 mod dir;
 pub mod disk;
 mod error;
-pub mod feed;
 pub mod filesystem;
 mod host;
 pub mod image;

@@ -21,6 +21,7 @@
 mod backoff;
 pub mod clock;
 mod command;
+pub mod feed;
 mod fs;
 mod gate;
 pub mod host_info;

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
+use basalt_runtime::feed::{self, Feed};
 use basalt_runtime::spawn_blocking;
 use rustix::fs::renameat;
 use rustix::io::Errno;
@@ -26,7 +27,6 @@ use super::stream::{Head, Stream, bad};
 use super::subvolumes::{Nested, Subvolumes};
 use crate::confined::Tree;
 use crate::dir::{Trees, make_directory};
-use crate::feed::{self, Feed};
 use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
 
 /// A volume under construction.

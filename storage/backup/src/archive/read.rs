@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use basalt_runtime::feed::{self, Chunk, Feed};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::Error;
-use basalt_storage::feed::{self, Chunk, Feed};
 use basalt_storage::image::codec::{self, Format};
 use basalt_storage::image::error::broken;
 use basalt_storage::image::rules::Action;

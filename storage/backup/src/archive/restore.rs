@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use basalt_model::SnapshotId;
+use basalt_runtime::feed;
 use basalt_runtime::spawn_blocking;
 use basalt_storage::confined::Tree;
 use basalt_storage::image::error::broken;
@@ -18,7 +19,7 @@ use basalt_storage::image::rules::Action;
 use basalt_storage::image::scan::Data;
 use basalt_storage::image::unpack::{Unpacker, write_run};
 use basalt_storage::shift::Ids;
-use basalt_storage::{Attached, Build, Built, Error, NewVolume, Progress, Store, feed};
+use basalt_storage::{Attached, Build, Built, Error, NewVolume, Progress, Store};
 use rustix::io::Errno;
 
 use super::btrfs::Player;

@@ -7,9 +7,9 @@ use std::io::{self, Read};
 use std::sync::atomic::Ordering;
 
 use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::feed::{self, Feed};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::btrfs::stream::{Attribute, HEAD, Kind, Stream, encode};
-use basalt_storage::feed::{self, Feed};
 use basalt_storage::image::archive::Entry;
 use basalt_storage::image::pack::dense;
 use basalt_storage::{Error, Native, Point, Progress, Store};
