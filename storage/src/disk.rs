@@ -8,7 +8,7 @@
 //!
 //! Apart from that the volume is like that of a container, so snapshots, copies and streams treat the disk as any other
 //! file. The kind of a volume follows from the files in it: with neither a disk nor a tree, it has a device, which its
-//! driver knows. Everything here blocks.
+//! driver knows. Everything here that is not `async` blocks.
 
 mod gpt;
 
@@ -79,6 +79,15 @@ pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
 /// The same, with its length. Blocks.
 pub fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
+}
+
+/// Returns the length of the disk in a view, if there is one, and ends the view.
+pub(crate) async fn length_in(view: TreeView) -> Result<Option<u64>, Error> {
+    let measure = move || match image(&view) {
+        Ok(found) => Ok(found.map(|(_, length)| length)),
+        Err(error) => Err(Error::io(view.volume().display().to_string(), "measure disk", error)),
+    };
+    basalt_runtime::spawn_blocking("measure disk", measure).await?
 }
 
 /// Number of bytes in a file or block device.

@@ -9,7 +9,6 @@ use basalt_model::{Epoch, Fingerprint, InstanceId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::Error;
 use crate::changed_blocks::ChangedBlocks;
 use crate::shift::IdMap;
 
@@ -283,15 +282,6 @@ impl TreeView {
     /// The disk, if it is not in the volume's directory.
     pub(crate) fn device(&self) -> Option<&Path> {
         self.device.as_deref()
-    }
-
-    /// Returns the length of the disk, if there is one, and ends the view.
-    pub(crate) async fn disk_length(self) -> Result<Option<u64>, Error> {
-        let measure = move || match crate::disk::image(&self) {
-            Ok(found) => Ok(found.map(|(_, length)| length)),
-            Err(error) => Err(Error::io(self.volume.display().to_string(), "measure disk", error)),
-        };
-        basalt_runtime::spawn_blocking("measure disk", measure).await?
     }
 
     /// For a snapshot: the second since 1970 in which it was begun. A snapshot can have the time of a change without its

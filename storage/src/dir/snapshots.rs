@@ -11,7 +11,7 @@ use super::layers::Stored;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem, shift};
+use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem, shift};
 
 #[async_trait]
 impl Snapshots for DirStore {
@@ -56,7 +56,7 @@ impl Snapshots for DirStore {
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        if let Some(length) = self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await? {
+        if let Some(length) = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await? {
             return Ok(length);
         }
         self.blocking("measure snapshot", move |inner| {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
 use super::{FakeStore, State, clear, complete, host};
-use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy};
+use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy, disk};
 
 impl FakeStore {
     pub(super) fn snapshots_directory(&self, id: VolumeId) -> PathBuf {
@@ -80,7 +80,7 @@ impl Snapshots for FakeStore {
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        Ok(self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await?.unwrap_or(4096))
+        Ok(disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?.unwrap_or(4096))
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {

@@ -16,7 +16,7 @@ use super::run::is_missing;
 use super::{ZfsStore, argv, parse};
 use crate::changed_blocks::ChangedBlocks;
 use crate::shift::{self, IdMap};
-use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem};
+use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem};
 
 /// The longest time in seconds that a transaction of the pool may take, and with it a snapshot.
 const TRANSACTION: i64 = 60;
@@ -121,7 +121,7 @@ impl Snapshots for ZfsStore {
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        let length = self.view(id, Point::Snapshot(snapshot)).await?.disk_length().await?;
+        let length = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?;
         self.destroy_released_views().await;
         if let Some(length) = length {
             return Ok(length);
