@@ -157,7 +157,8 @@ pub trait Snapshots: Send + Sync + Debug {
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
     /// The size that a volume needs for the snapshot's content: the length of its disk or its own file system, or else the
-    /// bytes that would count towards the limit of its files. Fails and takes as long as [`usage`](Self::usage).
+    /// bytes that would count towards the limit of its files. May walk the tree, and is [`Error::Unsupported`] as
+    /// long as the pool does not count those bytes.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error>;
 
     /// The volume's files as they were at that point.
