@@ -125,8 +125,9 @@ impl Operations {
         E: Display,
     {
         let handle = self.register(new);
+        // Boxed, so that its space is freed when it ends, and not with the task.
+        let work = Box::pin(run(handle.clone()));
         // Metadata that `run` sets immediately, such as the secrets of its streams, is part of the response.
-        let work = run(handle.clone());
         let mut begun = handle.snapshot();
         let private = std::mem::take(&mut *handle.private_metadata());
         if !private.is_empty() {

@@ -93,7 +93,8 @@ pub(super) async fn run<K, W, F>(
                 return;
             }
             let patient = waits_since.is_none_or(|since: Instant| since.elapsed() < TIMEOUT);
-            match pass(Arc::clone(&agent), id, patient).await {
+            // Boxed, or each idle task would keep the space of a pass: about 9 kB.
+            match Box::pin(pass(Arc::clone(&agent), id, patient)).await {
                 Pass::Again => {
                     (waits_since, logged) = (None, None);
                     backoff.reset();
