@@ -7,7 +7,7 @@
 //! open: it may be replaced while it is being sent.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Seek, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ use crate::types::{SnapshotMeta, TypeConfig};
 const MAGIC: &[u8; 8] = b"BASALTSN";
 const VERSION: u32 = 1;
 const HEAD: usize = 64;
+/// Bytes that are written at once. A buffer for the whole state would add its size to the agent's memory.
+const BUFFER: usize = 64 << 10;
 
 /// A snapshot as the consensus engine passes it on.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -94,10 +96,9 @@ pub(crate) fn open(dir: &Path) -> io::Result<Option<(SnapshotMeta, SnapshotFile)
 
 /// Replaces the snapshot; the new one is on disk when this returns.
 pub(crate) fn write(dir: &Path, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<SnapshotFile> {
-    let bytes = encode(meta, state)?;
     let temporary = dir.join("snapshot.new");
-    let mut file = private(&temporary)?;
-    let written = file.write_all(&bytes).and_then(|()| file.sync_all());
+    let file = private(&temporary)?;
+    let written = encode(&file, meta, state).and_then(|()| file.sync_all());
     if written.is_err() {
         let _ = fs::remove_file(&temporary);
     }
@@ -179,13 +180,32 @@ fn private(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
-fn encode(meta: &SnapshotMeta, state: &ClusterState) -> io::Result<Vec<u8>> {
+/// Writes to a file, and computes the checksum of what it has written.
+struct Checksummed<'a>(&'a File, crc32fast::Hasher);
+
+impl Write for Checksummed<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|count| self.1.update(&bytes[..*count]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<()> {
     let meta = rmp_serde::to_vec_named(meta).map_err(io::Error::other)?;
-    let mut bytes = vec![0; HEAD];
-    bytes.extend_from_slice(&meta);
-    rmp_serde::encode::write_named(&mut bytes, state).map_err(io::Error::other)?;
-    let body = crc32fast::hash(&bytes[HEAD..]);
-    let length = bytes.len() as u64;
+    let mut bytes = [0; HEAD];
+    file.write_all(&bytes)?;
+    let mut body = BufWriter::with_capacity(BUFFER, Checksummed(file, crc32fast::Hasher::new()));
+    body.write_all(&meta)?;
+    rmp_serde::encode::write_named(&mut body, state).map_err(|error| match error {
+        // Its own message would not say that the disk is full.
+        rmp_serde::encode::Error::InvalidValueWrite(cause) => cause.into(),
+        other => io::Error::other(other),
+    })?;
+    let body = body.into_inner().map_err(io::IntoInnerError::into_error)?.1.finalize();
+    let length = file.stream_position()?;
     bytes[..8].copy_from_slice(MAGIC);
     bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
     bytes[12..20].copy_from_slice(&(meta.len() as u64).to_le_bytes());
@@ -193,7 +213,7 @@ fn encode(meta: &SnapshotMeta, state: &ClusterState) -> io::Result<Vec<u8>> {
     bytes[28..32].copy_from_slice(&body.to_le_bytes());
     let head = crc32fast::hash(&bytes[..32]);
     bytes[32..36].copy_from_slice(&head.to_le_bytes());
-    Ok(bytes)
+    file.write_all_at(&bytes, 0)
 }
 
 /// Length of the metadata and of the whole file.

@@ -23,6 +23,16 @@ fn round_trips_and_is_replaced_atomically() {
 }
 
 #[test]
+fn a_state_may_be_larger_than_the_buffer() {
+    let dir = TempDir::new().unwrap();
+    let small = (0..10_000).map(|number| (format!("user.{number}"), "value".to_owned()));
+    let large = ClusterState { config: small.chain([("user.5x".into(), "x".repeat(2 * BUFFER))]).collect(), ..state() };
+    let written = write(dir.path(), &SnapshotMeta::default(), &large).unwrap();
+    assert!(written.length > 4 * BUFFER as u64);
+    assert_eq!(load(dir.path()).unwrap().unwrap().1, large);
+}
+
+#[test]
 fn every_changed_or_missing_byte_is_damage() {
     let dir = TempDir::new().unwrap();
     write(dir.path(), &SnapshotMeta::default(), &state()).unwrap();
