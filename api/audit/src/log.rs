@@ -13,7 +13,7 @@ use basalt_types::audit::{Kind, Record};
 use basalt_types::event;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::lock;
@@ -24,12 +24,14 @@ use crate::request::rate::{Admission, Rate};
 use crate::segments::{Records, Writer};
 use crate::warnings::{self, Health};
 
-/// Time between two writes.
+/// Longest time between two writes.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Time over which refusals are summed.
 const MINUTE: Duration = Duration::from_secs(60);
 /// Most records in the queue. The writer holds as many again.
 const QUEUE: usize = 16_384;
+/// Number of records that start a write before it is due. A burst would otherwise fill the queue within one period.
+const BATCH: usize = 1024;
 /// Most scans at a time, each of which occupies a thread.
 const READERS: usize = 2;
 
@@ -41,12 +43,14 @@ struct Queue {
 }
 
 impl Queue {
-    fn push(&mut self, me: NodeId, record: Record) {
+    /// Returns whether the record has completed the first batch.
+    fn push(&mut self, me: NodeId, record: Record) -> bool {
         if self.records.len() < QUEUE {
             self.records.push_back((me, record));
         } else {
             self.lost += 1;
         }
+        self.records.len() == BATCH
     }
 }
 
@@ -60,6 +64,7 @@ pub struct Log {
     refusals: Mutex<Refusals>,
     rate: Mutex<Rate>,
     queue: Mutex<Queue>,
+    has_batch: Notify,
     /// Locked only on blocking threads.
     writer: Mutex<Writer>,
 }
@@ -76,6 +81,7 @@ impl Log {
             refusals: Mutex::default(),
             rate: Mutex::default(),
             queue: Mutex::default(),
+            has_batch: Notify::new(),
         });
         let (health, reported) = watch::channel(Health::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
@@ -109,7 +115,9 @@ impl Log {
         let quota = quota::refused_by(&record);
         for record in std::iter::once(record).chain(quota) {
             let record = complete(record, &view, me);
-            lock(&self.queue).push(me, record);
+            if lock(&self.queue).push(me, record) {
+                self.has_batch.notify_one();
+            }
         }
     }
 
@@ -117,7 +125,14 @@ impl Log {
         let mut ticks = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut summed, mut traffic) = (Instant::now(), quota::Traffic::default());
-        while self.tasks.spawner.shutdown().run_until_cancelled(ticks.tick()).await.is_some() {
+        loop {
+            // All arms are cancel-safe.
+            tokio::select! {
+                biased;
+                () = self.tasks.spawner.shutdown().cancelled() => break,
+                _ = ticks.tick() => {}
+                () = self.has_batch.notified() => {}
+            }
             let is_known = |id: &str| id.parse().is_ok_and(|id| self.tasks.operations.get(id).is_some());
             let mut due = lock(&self.operations).expired(std::time::Instant::now(), is_known);
             if summed.elapsed() >= MINUTE {
@@ -218,7 +233,8 @@ mod tests {
     #[test]
     fn a_full_queue_counts_what_it_drops() {
         let mut queue = Queue::default();
-        (0..QUEUE + 3).for_each(|_| queue.push(NodeId(1), Record::default()));
+        let wakes: Vec<usize> = (1..=QUEUE + 3).filter(|_| queue.push(NodeId(1), Record::default())).collect();
+        assert_eq!(wakes, [BATCH], "a writer that fails is not woken by each record");
         assert_eq!((queue.records.len(), queue.lost), (QUEUE, 3));
     }
 }
