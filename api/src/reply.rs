@@ -1,5 +1,7 @@
 //! Response formats.
 
+mod text;
+
 use std::cell::Cell;
 
 use axum::body::Body;
@@ -12,16 +14,16 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::error::{Error, HttpError};
+use text::Text;
 
 /// Result of a handler.
 pub(crate) type Reply = Result<Response, Error>;
 
 /// Returns a JSON response.
 pub(crate) fn json(code: StatusCode, value: &impl Serialize) -> Response {
-    // Enough for most objects, which saves several reallocations.
-    let mut text = Vec::with_capacity(2048);
-    let text = serde_json::to_writer(&mut text, value).map(|()| text).unwrap_or_default();
-    let mut response = Response::new(Body::from(text));
+    let mut text = Text::new();
+    let body = serde_json::to_writer(&mut text, value).map(|()| text.into_body()).unwrap_or_default();
+    let mut response = Response::new(body);
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response

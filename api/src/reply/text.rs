@@ -1,0 +1,99 @@
+//! The text of a response, in chunks. One buffer that grows would leave its earlier sizes to the allocator, which keeps them
+//! for a while: three times the text of a long list.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, Bytes, HttpBody};
+use hyper::body::{Frame, SizeHint};
+
+/// Capacity of the first chunk, which is enough for most objects, and of each further one.
+const FIRST: usize = 2048;
+const FURTHER: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) struct Text {
+    full: VecDeque<Vec<u8>>,
+    last: Vec<u8>,
+}
+
+impl Text {
+    pub(super) fn new() -> Self {
+        Text { full: VecDeque::new(), last: Vec::with_capacity(FIRST) }
+    }
+
+    pub(super) fn into_body(mut self) -> Body {
+        if self.full.is_empty() {
+            return Body::from(self.last);
+        }
+        self.full.push_back(self.last);
+        Body::new(Chunks(self.full))
+    }
+
+    #[cold]
+    fn begin_chunk(&mut self, least: usize) {
+        let full = std::mem::replace(&mut self.last, Vec::with_capacity(least.max(FURTHER)));
+        self.full.push_back(full);
+    }
+}
+
+impl Write for Text {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.last.capacity() - self.last.len() {
+            self.begin_chunk(bytes.len());
+        }
+        self.last.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A body of known length. Each chunk is freed once it is sent.
+struct Chunks(VecDeque<Vec<u8>>);
+
+impl HttpBody for Chunks {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.pop_front().map(|chunk| Ok(Frame::data(chunk.into()))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.iter().map(|chunk| chunk.len() as u64).sum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_body_has_the_text_and_knows_its_length() {
+        for sizes in [&[][..], &[FIRST], &[FIRST + 1], &[1, FIRST, 2 * FURTHER, 7], &[1000; 200]] {
+            let (mut text, mut whole) = (Text::new(), Vec::new());
+            for (size, byte) in sizes.iter().zip(0..=u8::MAX) {
+                text.write_all(&vec![byte; *size]).unwrap();
+                whole.extend(vec![byte; *size]);
+            }
+            let body = text.into_body();
+            assert_eq!(body.size_hint().exact(), Some(whole.len() as u64));
+            assert_eq!(axum::body::to_bytes(body, usize::MAX).await.unwrap(), whole);
+        }
+    }
+}
