@@ -40,6 +40,8 @@ pub struct Published {
     pub project: String,
     /// URL of the object that a lifecycle event is about; empty for other events.
     pub source: String,
+    /// Whether it is a lifecycle event that names its requestor.
+    pub is_requested: bool,
     pub text: Arc<str>,
 }
 
@@ -49,7 +51,14 @@ impl Published {
             Kind::Lifecycle => event.metadata.get("source").and_then(|source| source.as_str()).unwrap_or_default(),
             Kind::Operation | Kind::Logging | Kind::NetworkAcl => "",
         };
-        Published { kind: event.kind, source: source.to_owned(), project: event.project, text: text.into() }
+        let is_requested = event.kind == Kind::Lifecycle && !event.metadata["requestor"].is_null();
+        Published {
+            kind: event.kind,
+            source: source.to_owned(),
+            is_requested,
+            project: event.project,
+            text: text.into(),
+        }
     }
 }
 

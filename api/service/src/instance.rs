@@ -28,8 +28,8 @@ pub mod volatile;
 
 use basalt_model::access::Need;
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Devices, Instance, Spec};
-use basalt_model::{Command, Generation, InstanceName, ProfileName, keys};
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::{Command, Generation, InstanceName, keys};
 use basalt_types::instance::{Put, Rename};
 use serde_json::{Map, Value, json};
 
@@ -143,7 +143,7 @@ async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Opti
     call.check_tag(|| volatile::tag(&call.view, instance))?;
     let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
     let expect = call.bound_to(instance.generation);
-    let concerns_guest = for_guest(&changed) != for_guest(&instance.spec);
+    let concerns_guest = !changed.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
     let taken_back = volatile::taken_back(instance, &changed);
     let spec = Box::new(volatile::without_present(&instance.spec, changed));
@@ -154,12 +154,6 @@ async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Opti
     call.happened_to("instance-updated", instance);
     let updated = call.latest().instances.get(&instance.id).map(|updated| updated.generation);
     Ok((updated.filter(|_| concerns_guest), warnings))
-}
-
-/// Returns the part of a spec that the guest depends on: not the description, nor the keys that are free for users.
-fn for_guest(spec: &Spec) -> (Vec<(&String, &String)>, &Devices, &[ProfileName]) {
-    let config = spec.config.iter().filter(|(key, _)| keys::instance::USER.rest(key).is_none());
-    (config.collect(), &spec.devices, &spec.profiles)
 }
 
 /// Renames or moves an instance, or sends it to another server.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_model::instance::{Instance, Intent, LiveStage, Move};
+use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase};
 use basalt_model::{Epoch, Generation, InstanceId, NodeId, StateView};
 
 use crate::instance::desired;
@@ -22,7 +22,9 @@ struct Digest {
     /// Epoch of the destination of a move.
     target: Option<Epoch>,
     stage: Option<LiveStage>,
-    configuration: Generation,
+    generation: Generation,
+    /// See [`desired::inherited`].
+    inherited: u64,
     request: u64,
     deleted: bool,
     snapshots: Vec<SnapshotRequest>,
@@ -34,7 +36,8 @@ impl Digest {
             epoch: instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch),
             target: instance.placement.moving().map(|m| m.target_epoch),
             stage: instance.placement.moving().and_then(Move::stage),
-            configuration: desired::configuration(view, instance),
+            generation: instance.generation,
+            inherited: desired::inherited(view, instance),
             request: instance.run.request,
             deleted: instance.run.intent == Intent::Deleted,
             snapshots: requests(view, instance.id.into()),
@@ -50,7 +53,7 @@ impl Digests {
     /// Returns the instances that are new, changed or gone in `now`, the state after `before`.
     pub(super) fn follow(&mut self, before: &StateView, now: &StateView) -> Vec<InstanceId> {
         let changed = match now.instances.changed_since(&before.instances) {
-            Some(changed) => changed.into_iter().filter(|id| self.refresh(now, *id)).collect(),
+            Some(changed) => changed.into_iter().filter(|id| self.refresh((before, now), *id)).collect(),
             None => {
                 let new = Digests::of(now, self.me);
                 let differing = self.differing(&new);
@@ -62,18 +65,100 @@ impl Digests {
         changed
     }
 
-    /// Updates the digest of one instance. Returns whether it changed.
-    fn refresh(&mut self, now: &StateView, id: InstanceId) -> bool {
-        let instance = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me));
-        match instance.map(|instance| Digest::of(now, instance)) {
-            Some(digest) => self.held.insert(id, digest.clone()).as_ref() != Some(&digest),
-            None => self.held.remove(&id).is_some(),
+    /// Updates the digest of one instance. Returns whether the instance needs a pass.
+    fn refresh(&mut self, (before, now): (&StateView, &StateView), id: InstanceId) -> bool {
+        let Some(instance) = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me)) else {
+            return self.held.remove(&id).is_some();
+        };
+        let digest = Digest::of(now, instance);
+        let Some(mut held) = self.held.insert(id, digest.clone()) else { return true };
+        if before.instances.get(&id).is_some_and(|old| is_idle_edit(old, instance)) {
+            held.generation = digest.generation;
         }
+        held != digest
     }
 
     fn differing(&self, now: &Digests) -> Vec<InstanceId> {
         let changed = now.held.iter().filter(|(id, digest)| self.held.get(*id) != Some(*digest)).map(|(id, _)| *id);
         let gone = self.held.keys().filter(|id| !now.held.contains_key(*id)).copied();
         changed.chain(gone).collect()
+    }
+}
+
+/// Whether only the description or the `user.*` keys of a stopped instance were edited. Its next start reads them. A running
+/// guest records the generation that it follows, so it needs a pass after any edit.
+fn is_idle_edit(old: &Instance, new: &Instance) -> bool {
+    let is_idle = new.run.intent == Intent::Stopped && new.settled() && new.phase() == Some(Phase::Stopped);
+    is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_but_for_notes(&new.spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::instance::{Placement, Report};
+    use basalt_model::{ClusterState, InstanceName, Timestamp, Version, testing};
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+
+    /// Whether an instance in this phase gets a pass after an edit, and after one of its profile at the same time.
+    fn is_woken(phase: Phase, edit: impl Fn(&mut Instance), edits_profile: bool) -> bool {
+        let (mut instance, mut profile, epoch) = (testing::instance("c1"), testing::profile("default"), Epoch(1));
+        let (id, generation, request) = (instance.id, instance.generation, instance.run.request);
+        instance.placement = Placement::On { node: ME, epoch };
+        instance.run.intent = if phase.runs() { Intent::Running } else { Intent::Stopped };
+        instance.report =
+            Some(Report { epoch, generation, phase, made: true, request, reason: None, at: Timestamp(1) });
+        let mut state = ClusterState::default();
+        state.projects.insert(instance.project.clone(), testing::project("default"));
+        let mut view = |instance: &Instance, profile: &basalt_model::profile::Profile| {
+            state.instances.insert(id, instance.clone());
+            state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
+            StateView::new(Version(1), Arc::new(state.clone()))
+        };
+        let before = view(&instance, &profile);
+        edit(&mut instance);
+        instance.generation = generation.next();
+        if edits_profile {
+            profile.generation = profile.generation.next();
+        }
+        Digests::of(&before, ME).follow(&before, &view(&instance, &profile)) == [id]
+    }
+
+    fn set(key: &str) -> impl Fn(&mut Instance) {
+        move |instance| drop(instance.spec.config.insert(key.to_owned(), "1".to_owned()))
+    }
+
+    #[test]
+    fn notes_on_a_stopped_instance_need_no_pass() {
+        assert!(!is_woken(Phase::Stopped, set("user.note"), false));
+        assert!(!is_woken(Phase::Stopped, |instance| instance.spec.description = "new".into(), false));
+        assert!(is_woken(Phase::Stopped, set("user.note"), true));
+        for phase in [Phase::Running, Phase::Frozen, Phase::Failed] {
+            assert!(is_woken(phase, set("user.note"), false), "{phase:?}");
+        }
+    }
+
+    #[test]
+    fn any_other_change_beside_a_note_does() {
+        let others: [fn(&mut Instance); 7] = [
+            |instance| set("limits.cpu")(instance),
+            |instance| instance.spec.devices = testing::root_disk("default"),
+            |instance| instance.spec.profiles.clear(),
+            |instance| instance.spec.ephemeral = true,
+            |instance| instance.name = InstanceName::new("c2").unwrap(),
+            |instance| instance.run.request += 1,
+            |instance| instance.placement = Placement::On { node: ME, epoch: Epoch(2) },
+        ];
+        for (number, other) in others.into_iter().enumerate() {
+            let both = |instance: &mut Instance| {
+                set("user.note")(instance);
+                other(instance);
+            };
+            assert!(is_woken(Phase::Stopped, both, false), "{number}");
+        }
+        assert!(is_woken(Phase::Stopped, |_| {}, false), "a change of its project only counts the generation");
     }
 }

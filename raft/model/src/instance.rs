@@ -116,6 +116,20 @@ impl Spec {
         named.or_else(|| self.config.get(&keys::instance::hwaddr(device))?.parse().ok())
     }
 
+    /// Whether both have the same devices, profiles and keys, apart from `user.*`.
+    pub fn is_same_for_guest(&self, other: &Spec) -> bool {
+        let is_used = |(key, _): &(&String, &String)| keys::instance::USER.rest(key).is_none();
+        (&self.devices, &self.profiles) == (&other.devices, &other.profiles)
+            && self.config.iter().filter(is_used).eq(other.config.iter().filter(is_used))
+    }
+
+    /// Whether both differ at most in their descriptions and `user.*` keys.
+    pub fn is_same_but_for_notes(&self, other: &Spec) -> bool {
+        let Spec { kind, architecture, origin, ephemeral, description: _, config: _, devices: _, profiles: _ } = self;
+        (kind, architecture, origin, ephemeral) == (&other.kind, &other.architecture, &other.origin, &other.ephemeral)
+            && self.is_same_for_guest(other)
+    }
+
     /// Returns the default engine for its kind, whose capabilities determine which devices the instance can have. For
     /// the further limitations of microVMs, see the module `microvm`.
     pub fn default_engine(&self) -> Engine {

@@ -37,8 +37,11 @@ pub(crate) fn end(event: &Published) -> Option<Record> {
 
 /// Returns what has happened without a request.
 pub(crate) fn unrequested(event: &Published) -> Option<Record> {
+    if event.is_requested {
+        return None;
+    }
     // A guest can repeat `instance-ready` as often as it likes.
-    let happened = metadata::<Lifecycle>(event).filter(|e| e.requestor.is_none() && e.action != "instance-ready")?;
+    let happened = metadata::<Lifecycle>(event).filter(|e| e.action != "instance-ready")?;
     let context = |key: &str| happened.context.get(key).and_then(|value| value.as_str()).unwrap_or_default();
     let (action, detail) = match context("reason") {
         "failover" => ("instance-failover".into(), format!("from {} to {}", context("from"), context("to"))),

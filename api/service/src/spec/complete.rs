@@ -55,6 +55,9 @@ pub fn complete(
 /// Returns what users should know of a spec that is accepted and replaces that of `present`: values that have no effect,
 /// or not yet.
 pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Instance>) -> Vec<String> {
+    if present.is_some_and(|present| present.spec.is_same_but_for_notes(spec)) {
+        return Vec::new();
+    }
     let (config, devices) = replaced(present.map(|present| &present.spec));
     let new = new_values(&spec.config, config);
     let ignored = keys::ignored(&new, spec.kind).join(", ");

@@ -61,12 +61,17 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
 /// removing a profile increments it. The highest 16 bits belong to the volumes: a profile that loses one again must not
 /// look as it did before it had that.
 pub fn configuration(state: &ClusterState, instance: &Instance) -> Generation {
+    Generation(inherited(state, instance) ^ (instance.generation.0 << 24))
+}
+
+/// Returns the part of the [`configuration`] that counts the edits of profiles and volumes.
+pub(crate) fn inherited(state: &ClusterState, instance: &Instance) -> u64 {
     let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
     let edits: u64 = profiles.map(|profile| profile.generation.0).sum();
     let owner = instance.placement.owner();
     let volumes = owner.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
     let volumes: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
-    Generation((volumes << 48) ^ (instance.generation.0 << 24) ^ (edits & 0xff_ffff))
+    (volumes << 48) ^ (edits & 0xff_ffff)
 }
 
 #[cfg(test)]

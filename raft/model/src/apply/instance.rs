@@ -254,9 +254,9 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
 }
 
 fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generation>, spec: &Spec) -> Outcome {
-    let found = find(state, id)?.clone();
+    let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     expect_generation("instance", expect, found.generation)?;
-    let found = alive(state, found.id)?;
+    let found = alive(state, id)?;
     if found.pending.former_spec.is_some() {
         // If that fails, the edit would be lost.
         return Err(Rejected::Busy(format!("instance {} is being restored", found.name)));

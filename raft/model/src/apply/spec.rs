@@ -122,8 +122,9 @@ fn volatile(spec: &Spec) -> impl Iterator<Item = (&String, &String)> {
 /// Replaces the spec of `found`, if the instance can use the new one without being moved.
 pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Spec) -> Outcome {
     same_nature(found, spec)?;
-    let mut changed = Instance { spec: keep_volatile(&found.spec, spec), ..found.clone() };
-    if !has_same_devices(state, &found.spec, &changed.spec) {
+    let mut kept = keep_volatile(&found.spec, spec);
+    if !has_same_devices(state, &found.spec, &kept) {
+        let mut changed = Instance { spec: kept, ..found.clone() };
         check_spec(state, &found.project, spec)?;
         let (old, new) = (state.root_pool(&found.project, &found.spec), state.root_pool(&found.project, spec));
         if old != new {
@@ -132,9 +133,10 @@ pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Sp
         super::volume::usable(state, &changed, found.may_run())?;
         forget_interfaces(state, found, state, &mut changed);
         settle(state, &changed)?;
+        kept = changed.spec;
     }
     let mut instance = find(state, found.id)?;
-    instance.spec = changed.spec;
+    instance.spec = kept;
     instance.generation = instance.generation.next();
     drop(instance);
     evacuation_mark::remark(state, found.id)
