@@ -78,6 +78,7 @@ fn compare(report: &mut Report, load: &str, [ours, theirs]: [Times; 2]) {
     report.ratio((&figure, "MiB/s"), &ours.rates, ("bare QEMU", &theirs.rates), Target::AtLeast(0.95));
     let target = |most| (load == "idle").then_some(Target::AtMost(most));
     report.check(&format!("{load} VM, paused"), &ours.pauses, "ms", target(60.0));
+    report.note(&format!("{load} VM, paused, QEMU's own part"), &ours.engine, "ms");
     report.note(&format!("{load} VM, paused, bare QEMU"), &theirs.pauses, "ms");
     let more = Sample(ours.pauses.0.iter().map(|pause| pause - theirs.pauses.median()).collect());
     report.check(&format!("{load} VM, paused, beyond bare"), &more, "ms", target(30.0));
@@ -88,6 +89,8 @@ struct Times {
     /// The guest's 768 MiB, divided by the time from the first page until it runs on the target.
     rates: Sample,
     pauses: Sample,
+    /// The part of our pauses in which QEMU stops the VM, sends the rest and loads it at the target.
+    engine: Sample,
 }
 
 /// The migrations of one VM, back and forth.
@@ -110,11 +113,15 @@ impl Moves {
         // The source removes its log.
         let log = File::open(Original::of(from)?.directory.join("qemu.log")).context("QEMU's log")?;
         migration::relocate(&from.api().timeout(migration::BOOT), NAME, &to.name, None)?;
-        self.add(log, &Original::of(to)?.directory)
+        let sent = self.add(log, &Original::of(to)?.directory)?;
+        let stop = between(last(&sent, "(finish-migrate)")?, last(&sent, "new state pre-switchover")?);
+        let rest = between(last(&sent, "new state device")?, last(&sent, "new state completed")?);
+        self.times.engine.push_time(stop + rest);
+        Ok(())
     }
 
-    /// Counts a migration, given the log of its source and the runtime directory of its target.
-    fn add(&mut self, mut source: File, target: &Path) -> Result<()> {
+    /// Counts a migration, given the log of its source and the runtime directory of its target. Returns that log.
+    fn add(&mut self, mut source: File, target: &Path) -> Result<String> {
         let ran = wait::until("the VM runs on the target", migration::BOOT, || {
             Ok(Some(last(&std::fs::read_to_string(target.join("qemu.log"))?, "(running)")?))
         })?;
@@ -123,7 +130,7 @@ impl Moves {
         self.times.rates.push(768.0 / between(last(&sent, "new state active")?, ran).as_secs_f64());
         self.times.pauses.push_time(between(last(&sent, "(finish-migrate)")?, ran));
         self.count += 1;
-        Ok(())
+        Ok(sent)
     }
 }
 

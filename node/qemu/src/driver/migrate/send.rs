@@ -30,6 +30,10 @@ use crate::vsock;
 /// How long a guest may take to release its vsock device. One that is booting does not react.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the VM may be paused for the rest of its memory at first, in milliseconds.
+const SHORT_PAUSE: u64 = 10;
+/// Looks for changed memory during which that applies. QEMU looks once at the start, and again whenever little is left.
+const SHORT_LOOKS: u64 = 3;
+/// The pause beyond which the VM is throttled first, in milliseconds.
 pub(super) const PAUSE: u64 = 300;
 /// Looks for changed memory after which a VM that still writes too much has to be paused for longer, or is refused.
 const TIMEOUT: u64 = 12;
@@ -146,6 +150,14 @@ fn milliseconds(pause: Duration) -> u64 {
     u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(LONGEST_PAUSE)
 }
 
+/// Returns the downtime limit after this number of `looks`, for a VM that is not throttled yet.
+///
+/// QEMU pauses a VM as soon as the rest fits into the limit at the measured speed of the link, even if further rounds would
+/// leave less. So the limit starts low, and doubles with each round that has left too much.
+fn early_pause(looks: u64) -> u64 {
+    (SHORT_PAUSE << looks.saturating_sub(SHORT_LOOKS).min(PAUSE.ilog2().into())).min(PAUSE)
+}
+
 /// Has QEMU send the memory of a running VM to a socket. `directory` is the runtime directory. Little is left once the VM
 /// can be paused for `pause` milliseconds. A VM that `moves` is then paused before the rest is sent.
 pub(super) async fn begin(
@@ -215,14 +227,14 @@ impl Sending for Outgoing {
     async fn begin_memory(&self) -> Result<(), Error> {
         let directory = self.host.directory(self.id);
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let pause = self.chosen.unwrap_or(PAUSE).min(PAUSE);
+        let pause = self.chosen.unwrap_or(SHORT_PAUSE).min(SHORT_PAUSE);
         let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory.as_ref()).await };
         begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 
     async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         let most = self.chosen.unwrap_or(LONGEST_PAUSE);
-        let (mut limit, mut time_limit) = (PAUSE.min(most), TIMEOUT);
+        let (mut limit, mut time_limit) = (SHORT_PAUSE.min(most), TIMEOUT);
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
             let Some(seen) = self.progress().await? else { return Ok(()) };
@@ -230,6 +242,7 @@ impl Sending for Outgoing {
             report(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
             let looks = ram.dirty_sync_count;
             let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, (looks, Instant::now()));
+            let mut wanted = limit.max(early_pause(looks).min(most));
             if looks > time_limit && is_slow {
                 let expected = seen.expected_downtime.unwrap_or_default();
                 if self.chosen.is_some() && limit == most {
@@ -239,7 +252,10 @@ impl Sending for Outgoing {
                     );
                     return Err(Error::Unsupported(why));
                 }
-                (limit, time_limit) = ((limit * 2).min(most), time_limit + TIMEOUT / 4);
+                (wanted, time_limit) = ((wanted * 2).min(most), time_limit + TIMEOUT / 4);
+            }
+            if wanted > limit {
+                limit = wanted;
                 let raised = async {
                     let parameters = json!({ "downtime-limit": limit });
                     self.qmp().await?.run(&MigrateSetParameters { parameters }).await
@@ -274,6 +290,11 @@ impl Sending for Outgoing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_doubles_until_throttling_takes_over() {
+        assert_eq!([0, 3, 4, 5, 7, 8, TIMEOUT, u64::MAX].map(early_pause), [10, 10, 20, 40, 160, PAUSE, PAUSE, PAUSE]);
+    }
 
     #[test]
     fn no_pause_is_too_long_for_qemu() {
