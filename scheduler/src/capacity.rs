@@ -19,6 +19,8 @@ pub(crate) struct Seat<'a> {
     pub(crate) load: Option<Load>,
     /// Index of its failure domain.
     pub(crate) domain: usize,
+    /// `scheduler.memory_overcommit` of the member.
+    overcommit_percent: u64,
     pub(crate) instances: u64,
     /// Sum of `limits.memory` over the instances that set it, in bytes.
     pub(crate) memory: u64,
@@ -41,8 +43,7 @@ impl Seat<'_> {
 
     /// Returns how much memory may be promised where a member has `bytes`.
     pub(crate) fn overcommitted(&self, bytes: u64) -> u64 {
-        let percent = SCHEDULER_MEMORY_OVERCOMMIT.of(&self.member.config);
-        u64::try_from(u128::from(bytes) * u128::from(percent) / 100).unwrap_or(u64::MAX)
+        u64::try_from(u128::from(bytes) * u128::from(self.overcommit_percent) / 100).unwrap_or(u64::MAX)
     }
 
     fn promise(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
@@ -124,6 +125,7 @@ impl<'a> Board<'a> {
                 member,
                 load: liveness.load(member.id),
                 domain,
+                overcommit_percent: SCHEDULER_MEMORY_OVERCOMMIT.of(&member.config),
                 instances: 0,
                 memory: 0,
                 huge_pages: 0,

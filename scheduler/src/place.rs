@@ -5,7 +5,7 @@ use basalt_model::port::Liveness;
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
-use crate::capacity::{Board, Seat};
+use crate::capacity::Board;
 use crate::explain::{explain, listed};
 use crate::filter::{self, Reason};
 use crate::layers::Profiles;
@@ -76,8 +76,8 @@ pub fn fits(view: &ClusterState, liveness: &dyn Liveness, request: &Request, nod
 /// Like [`place`], and says why it is that member.
 pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<Choice, Unplaceable> {
     let board = Board::new(view, liveness, std::slice::from_ref(request));
-    let best = choose(&board, request)?;
-    Ok(Choice { node: board.seats[best].member.id, why: why(&board, request, best) })
+    let ranking = Ranking::of(&board, request)?;
+    Ok(Choice { node: board.seats[ranking.best].member.id, why: ranking.why(request) })
 }
 
 /// Like [`choice`], for an instance without an owner.
@@ -85,20 +85,52 @@ pub fn first_choice(view: &ClusterState, liveness: &dyn Liveness, instance: &Ins
     choice(view, liveness, &Request { near: near(view, instance), ..Request::of(view, instance) })
 }
 
-/// Says why the seat `best` was chosen.
-fn why(board: &Board<'_>, request: &Request, best: usize) -> String {
-    let score = |at: usize| Score::of(board, &board.seats[at], request);
-    let merit = match (&request.target, able(board, request).filter(|at| *at != best).map(score).min()) {
-        (Target::Member(_), _) => "it is the target",
-        (Target::Any | Target::Group(_), Some(next)) => score(best).merit(&next),
-        (Target::Any | Target::Group(_), None) => "no other member can take it",
-    };
-    let mut others = refusals(board, request);
-    others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::There));
-    match others.len() {
-        0 => merit.to_owned(),
-        1..=LISTED => format!("{merit} ({})", listed(&others)),
-        all => format!("{merit} ({}; {} more cannot take it)", listed(&others[..LISTED]), all - LISTED),
+/// The best seat for a request, and what explains that choice.
+struct Ranking {
+    best: usize,
+    score: Score,
+    /// Score of the second best.
+    next: Option<Score>,
+    /// Members that cannot take the request.
+    refusals: Vec<(MemberName, Reason)>,
+}
+
+impl Ranking {
+    /// Checks each seat once: in a large cluster, that is most of the time of a placement.
+    fn of(board: &Board<'_>, request: &Request) -> Result<Self, Unplaceable> {
+        let (mut first, mut next, mut refusals) = (None::<(Score, usize)>, None::<Score>, Vec::new());
+        for (at, seat) in board.seats.iter().enumerate() {
+            if let Err(reason) = filter::check(board.view, seat, request) {
+                refusals.push((seat.member.name.clone(), reason));
+                continue;
+            }
+            let score = Score::of(board, seat, request);
+            if first.is_none_or(|(best, _)| score < best) {
+                next = first.replace((score, at)).map(|(former, _)| former);
+            } else if next.is_none_or(|next| score < next) {
+                next = Some(score);
+            }
+        }
+        match first {
+            Some((score, best)) => Ok(Ranking { best, score, next, refusals }),
+            None => Err(Unplaceable { name: request.name.clone(), reasons: refusals }),
+        }
+    }
+
+    /// Says why the best seat was chosen.
+    fn why(self, request: &Request) -> String {
+        let merit = match (&request.target, self.next) {
+            (Target::Member(_), _) => "it is the target",
+            (Target::Any | Target::Group(_), Some(next)) => self.score.merit(&next),
+            (Target::Any | Target::Group(_), None) => "no other member can take it",
+        };
+        let mut others = self.refusals;
+        others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::There));
+        match others.len() {
+            0 => merit.to_owned(),
+            1..=LISTED => format!("{merit} ({})", listed(&others)),
+            all => format!("{merit} ({}; {} more cannot take it)", listed(&others[..LISTED]), all - LISTED),
+        }
     }
 }
 
@@ -132,11 +164,10 @@ pub fn next_placements_with(
     let request = |i: &&Instance| Request { near: near(view, i), ..Request::from_layers(view, i, &profiles.layers(i)) };
     let requests: Vec<Request> = waiting.iter().map(request).collect();
     let mut board = Board::with(view, liveness, &requests, ledger.follow(view));
-    let decide = |(instance, request): (&&Instance, &Request)| match choose(&board, request) {
-        Ok(at) => {
-            let why = why(&board, request, at);
-            board.book(at, request);
-            Decision::Place { id: instance.id, node: board.seats[at].member.id, why }
+    let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&board, request) {
+        Ok(ranking) => {
+            board.book(ranking.best, request);
+            Decision::Place { id: instance.id, node: board.seats[ranking.best].member.id, why: ranking.why(request) }
         }
         Err(unplaceable) => {
             Decision::Refuse { id: instance.id, passing: unplaceable.passing(), reason: unplaceable.to_string() }
@@ -153,7 +184,7 @@ pub fn only_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Inst
         return None;
     }
     let board = Board::with(view, liveness, &[], &Sums::default());
-    let mut able = able(&board, &request).map(|at| &board.seats[at]);
+    let mut able = board.seats.iter().filter(|seat| filter::check(view, seat, &request).is_ok());
     let seat = able.next().filter(|_| able.next().is_none())?;
     // Without its load, it may be silent, or its pool full.
     seat.load.as_ref().map(|_| seat.member.id)
@@ -203,20 +234,5 @@ pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request>
 
 /// Returns the index of the best seat.
 pub(crate) fn choose(board: &Board<'_>, request: &Request) -> Result<usize, Unplaceable> {
-    let best = able(board, request).min_by_key(|at| Score::of(board, &board.seats[*at], request));
-    best.ok_or_else(|| Unplaceable { name: request.name.clone(), reasons: refusals(board, request) })
-}
-
-/// Returns the indexes of the seats that can take the request.
-fn able(board: &Board<'_>, request: &Request) -> impl Iterator<Item = usize> {
-    (0..board.seats.len()).filter(move |at| filter::check(board.view, &board.seats[*at], request).is_ok())
-}
-
-/// Returns the members that cannot take the request.
-fn refusals(board: &Board<'_>, request: &Request) -> Vec<(MemberName, Reason)> {
-    let refusal = |seat: &Seat<'_>| {
-        let reason = filter::check(board.view, seat, request).err()?;
-        Some((seat.member.name.clone(), reason))
-    };
-    board.seats.iter().filter_map(refusal).collect()
+    Ranking::of(board, request).map(|ranking| ranking.best)
 }
