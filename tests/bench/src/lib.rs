@@ -30,6 +30,7 @@ pub mod ovsdb;
 mod page;
 pub mod parity;
 pub mod parts;
+pub mod placement;
 pub mod plug;
 pub mod pools;
 mod program;

@@ -26,6 +26,8 @@ struct Costs {
     idle: f64,
     /// For each of [`LOADS`].
     writes: Vec<Series>,
+    /// CPU time of the leader alone for each commit of one client, in milliseconds.
+    leader: Sample,
 }
 
 /// # Errors
@@ -33,11 +35,12 @@ struct Costs {
 pub fn measure(report: &mut Report) -> Result<()> {
     // All rows come at the end: the last ones rest on all clusters, and so must their busy mark.
     let clusters = SIZES.into_iter().map(costs).collect::<Result<Vec<_>>>()?;
-    for Costs { members, idle, writes } in &clusters {
+    for Costs { members, idle, writes, leader } in &clusters {
         report.note(&format!("{members} members, idle: CPU of each member"), &Sample::one(*idle), "% of a core");
         for ((clients, _), series) in LOADS.iter().zip(writes) {
             series.note(report, &format!("{members} members, PATCH, {clients} client(s)"));
         }
+        report.note(&format!("{members} members, PATCH, 1 client(s): the leader's CPU of each"), leader, "ms");
     }
     for (smaller, larger) in clusters.iter().zip(&clusters[1..]) {
         let more = larger.writes[0].cpu.median() - smaller.writes[0].cpu.median();
@@ -62,5 +65,7 @@ fn costs(members: u8) -> Result<Costs> {
         let windows = (0..rounds).map(|_| window::patches(&api, &daemons, clients)).collect::<Result<Vec<_>>>()?;
         writes.push(Series::of(&windows));
     }
-    Ok(Costs { members, idle, writes })
+    let alone = Daemons::of([bed.leader()?]);
+    let leader = (0..3).map(|_| Ok(window::patches(&api, &alone, 1)?.throughput.cpu)).collect::<Result<_>>()?;
+    Ok(Costs { members, idle, writes, leader })
 }
