@@ -150,7 +150,7 @@ fn milliseconds(pause: Duration) -> u64 {
     u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(LONGEST_PAUSE)
 }
 
-/// Returns the downtime limit after this number of `looks`, for a VM that is not throttled yet.
+/// Returns the least downtime limit after this number of `looks`. Only a fully throttled VM gets more than [`PAUSE`].
 ///
 /// QEMU pauses a VM as soon as the rest fits into the limit at the measured speed of the link, even if further rounds would
 /// leave less. So the limit starts low, and doubles with each round that has left too much.
