@@ -91,11 +91,11 @@ fn forwards(world: &World, endpoints: &Endpoints) {
     expect_all(&[case("gone", at(removed, 0), Silent), case("the other forward", at(FORWARD[1], 0), Passes)]);
 }
 
-/// The endpoints that respond on the load balancer's address to some connections.
+/// The endpoints that respond on the load balancer's address to some connections, and any other outcomes.
 fn responders(from: &Endpoint) -> BTreeSet<String> {
     (0..12)
         .map(|_| from.tcp(at(BALANCER, 80)))
-        .map(|outcome| outcome.responder().unwrap_or("nobody").to_owned())
+        .map(|outcome| outcome.responder().map_or_else(|| format!("{outcome:?}"), str::to_owned))
         .collect()
 }
 
@@ -110,16 +110,21 @@ fn load_balancer(world: &World, endpoints: &Endpoints, on_a: Server) {
     });
     world.run("POST", "/1.0/networks/inner/load-balancers", &body);
     let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+    let state = format!("/1.0/networks/inner/load-balancers/{BALANCER}/state");
     let settled = |what: &str, names: &[&str]| {
         wait::until(what, TIMEOUT, || {
             let actual = responders(outside);
-            anyhow::ensure!(actual == set(names), "{actual:?}");
+            if actual != set(names) {
+                // Only the series tells a backend that is cut off from health checks that keep changing their result.
+                let (health, direct) = (world.first().api().get(&state)?, a.tcp((v4[1], 7001).into()));
+                println!("{what}: {actual:?}; from a to b: {direct:?}; {}", health["backend_health"]);
+                anyhow::bail!("{actual:?}");
+            }
             Ok(Some(()))
         })
         .unwrap();
     };
     let wait_health = |of_a: &str| {
-        let state = format!("/1.0/networks/inner/load-balancers/{BALANCER}/state");
         let health = |ip: &IpAddr, status: &str| {
             json!({"address": ip, "ports": [
             {"protocol": "tcp", "port": 7001, "status": status}]})
