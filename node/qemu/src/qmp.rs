@@ -39,6 +39,9 @@ const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_LINE: u64 = 1 << 20;
 /// Delay between requests to release a device: a guest that is booting misses them.
 const RELEASE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// QEMU may still hold the backend of a device that it has reported as deleted: how long to wait for that, and how often to ask.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a QMP command failed.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +76,7 @@ impl QmpError {
     }
 
     /// Whether QEMU still uses the object to be removed.
-    pub(crate) fn is_busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         self.says(|text| text.ends_with("is busy"))
     }
 
@@ -144,9 +147,14 @@ impl Qmp {
 
     /// Runs a command that removes an object. A missing one is a success.
     pub(crate) async fn remove<C: Command>(&mut self, command: &C) -> Result<(), QmpError> {
-        match self.run(command).await {
-            Err(error) if error.is_missing() => Ok(()),
-            other => other.map(drop),
+        let begun = Instant::now();
+        loop {
+            match self.run(command).await {
+                Err(error) if error.is_missing() => return Ok(()),
+                Err(error) if error.is_busy() && begun.elapsed() < BUSY_TIMEOUT => {}
+                other => return other.map(drop),
+            }
+            tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
         }
     }
 
@@ -371,6 +379,22 @@ mod tests {
         };
         let (asked, ()) = tokio::join!(server(listener, "{\"QMP\": {}}\r\n", &answers), client);
         assert_eq!(asked[1], "{\"arguments\":{\"id\":\"a\"},\"execute\":\"device_del\"}\n");
+    }
+
+    #[tokio::test]
+    async fn a_backend_is_removed_once_qemu_has_released_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        let done = "{\"return\": {}}\r\n";
+        let busy = "{\"error\": {\"class\": \"GenericError\", \"desc\": \"Chardev 'vsock' is busy\"}}\r\n";
+        let client = async {
+            let mut qmp = Qmp::connect(&path, LIMIT).await.unwrap();
+            qmp.remove(&ChardevRemove { id: "vsock".into() }).await.unwrap();
+        };
+        let answers = [done, busy, busy, done];
+        let (asked, ()) = tokio::join!(server(listener, "{\"QMP\": {}}\r\n", &answers), client);
+        assert!(asked[3].contains("chardev-remove"), "{asked:?}");
     }
 
     #[tokio::test]

@@ -364,7 +364,8 @@ impl Slots<'_> {
             }
             Device::Drive(_) => self.qmp.remove(&BlockdevDel { node_name: held.backend() }).await?,
             Device::FileSystem(_) => {
-                self.disconnect(held.backend()).await?;
+                // Its server ends with the connection.
+                self.qmp.remove(&ChardevRemove { id: held.backend() }).await?;
                 virtiofs::dismiss(self.directory.path(), held.place);
             }
             Device::Pci(_) | Device::Usb(_) => {
@@ -375,19 +376,6 @@ impl Slots<'_> {
         }
         self.devices.plugged.retain(|other| other != held);
         self.write()
-    }
-
-    /// Ends the connection to the server of a directory, which then ends by itself.
-    async fn disconnect(&mut self, id: String) -> Result<(), QmpError> {
-        let begun = Instant::now();
-        loop {
-            match self.qmp.remove(&ChardevRemove { id: id.clone() }).await {
-                // QEMU lets go of it a moment after the guest.
-                Err(error) if error.is_busy() && begun.elapsed() < LAST_RELEASE_TIMEOUT => {}
-                removed => return removed,
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
     }
 
     fn write(&self) -> Result<(), BoxError> {
