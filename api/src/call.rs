@@ -121,7 +121,7 @@ async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateVi
     let limit = match standing.stale {
         true if who.is_revocable() && !method.is_safe() => TRUST_CHECK,
         // The leader holds changes back for its next batch, and a client may just have made one through another member.
-        false if standing.learners.contains(&standing.me) => CATCH_UP,
+        false if !standing.voters.contains(&standing.me) => CATCH_UP,
         true | false => return None,
     };
     tokio::time::timeout(limit, api.tasks.cluster.linearizable()).await.ok()?.ok()

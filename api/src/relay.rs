@@ -11,7 +11,7 @@
 //! Between events, members send the version of the state that they have applied. The events that follow are passed on
 //! once this member has applied it too: a client that hears of a change finds it here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -120,7 +120,7 @@ impl Relay {
         listening
     }
 
-    fn others(&self, view: &StateView) -> Vec<NodeId> {
+    fn others(&self, view: &StateView) -> BTreeSet<NodeId> {
         let me = self.0.cluster.standing().me;
         view.members.keys().copied().filter(|id| *id != me && view.online(*id)).collect()
     }

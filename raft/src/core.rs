@@ -3,6 +3,8 @@
 
 mod batch;
 mod campaign;
+mod follow;
+mod notices;
 mod reads;
 mod removals;
 mod shutdowns;
@@ -12,6 +14,7 @@ mod thread;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -21,18 +24,21 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::errors::ForwardReason;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tracing::warn;
 
 use crate::metrics::Metrics;
 use crate::store::state_machine::Snapshots;
 use crate::store::{Channels, Log, StateMachine, recovery};
 use crate::transport::client::NetworkFactory;
+use crate::transport::convert::decode;
 use crate::transport::dialer::Dialer;
-use crate::types::TypeConfig;
-use crate::{Error, NodeIdentity, Options, tls, transport};
+use crate::types::{AppendRequest, LogId, TypeConfig, Vote};
+use crate::{Error, NodeIdentity, Options, history, tls, transport};
 use batch::Batcher;
+pub(crate) use follow::{MAX_FETCH, relays};
+use notices::Notices;
 pub(crate) use removals::PendingRemovals;
-use shutdowns::Shutdowns;
 use size::Limits;
 pub(crate) use size::Refusal;
 use thread::EngineThread;
@@ -69,14 +75,20 @@ pub(crate) struct Core {
     pub(crate) raft_dir: PathBuf,
     pub(crate) stopping: CancellationToken,
     pub(crate) removing: tokio::sync::Mutex<PendingRemovals>,
-    pub(crate) shutdowns: Shutdowns,
+    pub(crate) shutdowns: Notices,
+    /// Spare members that have asked for entries which were purged.
+    pub(crate) lagging: Notices,
+    /// The vote for the leader and the last applied entry, as of one moment. `None` while no leader is known.
+    pub(crate) relayable: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
     limits: Limits,
-    election_max: Duration,
+    pub(crate) election_max: Duration,
     pub(crate) published: Published,
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
+    /// Whether that was through a relay.
+    is_relayed: AtomicBool,
     /// The read index since this follower hears a leader again, after its start or a silence; `None` until the leader answers.
     missed: watch::Sender<Option<Version>>,
 }
@@ -116,13 +128,16 @@ impl Core {
             raft_dir: dir.clone(),
             stopping: CancellationToken::new(),
             removing: tokio::sync::Mutex::default(),
-            shutdowns: Shutdowns::default(),
+            shutdowns: Notices::default(),
+            lagging: Notices::default(),
+            relayable: watch::Sender::default(),
             snapshots,
             limits: Limits::of(options),
             election_max: options.election_max,
             published: published.clone(),
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
+            is_relayed: AtomicBool::new(false),
             missed: watch::Sender::default(),
         }))
     }
@@ -146,6 +161,34 @@ impl Core {
 
     fn leader_is_silent(&self) -> bool {
         self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max)
+    }
+
+    /// Whether the last message of a leader came through a relay.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.is_relayed.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member leads a quorum, or has just heard from a leader.
+    pub(crate) fn is_current(&self) -> bool {
+        self.published.leadership.borrow().mine || !self.leader_is_silent()
+    }
+
+    /// The last entry that this member has applied.
+    pub(crate) fn applied(&self) -> Version {
+        self.published.state.view.borrow().version
+    }
+
+    /// Decodes an append request, and rejects entries if there is no space for them.
+    pub(crate) fn append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
+        let rpc: AppendRequest = decode(body)?;
+        if history::is_former_leader(&rpc, self.applied()) {
+            return Err(history::refusal());
+        }
+        if !rpc.entries.is_empty() {
+            // Refused before the engine sees it: a failed write would stop the engine.
+            self.log.admit_reserved().map_err(Status::resource_exhausted)?;
+        }
+        Ok(rpc)
     }
 
     /// The current leader, as far as the engine knows.
@@ -191,7 +234,7 @@ impl Core {
 
     /// Whether `id` is in the group, as far as this member knows.
     pub(crate) fn in_group(&self, id: u64) -> bool {
-        self.engine_metrics().membership_config.membership().get_node(&id).is_some()
+        self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).is_some()
     }
 
     /// Whether `id` answered recently and lags behind this leader by a few entries at most.
@@ -240,11 +283,11 @@ impl Core {
         membership.voter_ids().find(fit)
     }
 
-    /// On a follower: connects to the other followers, so that an election need not wait for connections. Without
+    /// On a follower in the group: connects to the other followers, so that an election need not wait for connections. Without
     /// contact to a leader it also calls the last known one: this member may have been removed while it was away.
     pub(crate) async fn preconnect(&self) {
         let seen = self.engine_metrics();
-        if seen.state.is_leader() {
+        if seen.state.is_leader() || self.is_relayed() {
             return;
         }
         let membership = seen.membership_config.membership();

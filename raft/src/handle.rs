@@ -212,6 +212,10 @@ impl RaftCluster {
         self.published.state.view.borrow().clone()
     }
 
+    pub(crate) fn views(&self) -> watch::Receiver<StateView> {
+        self.published.state.view.subscribe()
+    }
+
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         // A panic cannot leave the enum half changed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -280,7 +284,7 @@ impl Cluster for RaftCluster {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        let mut views = self.published.state.view.subscribe();
+        let mut views = self.views();
         let changed = views.wait_for(|view| view.version > version).await;
         changed.expect("the sender lives as long as self").clone()
     }

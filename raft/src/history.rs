@@ -14,6 +14,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use basalt_model::Version;
+use tonic::Status;
 
 use crate::types::{AppendRequest, LogId, VoteRequest};
 
@@ -43,6 +44,11 @@ pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bo
     let term = request.vote.leader_id.term;
     let has_heard = |last: LogId| last.committed_leader_id().term.saturating_add(DISTANCE) < term;
     is_former(request.last_log_id, applied) || request.last_log_id.is_some_and(has_heard)
+}
+
+/// The answer to a message from before a recovery.
+pub(crate) fn refusal() -> Status {
+    Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has advanced")
 }
 
 #[cfg(test)]

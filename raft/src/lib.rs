@@ -14,6 +14,8 @@
 //!   (segments, CRC)  (apply, snapshot)
 //! ```
 //!
+//! The leader replicates to the voters and a few learners. Further members are spare: learners relay the log to them.
+//!
 //! **Invariants.** Votes and entries are on disk before they are acknowledged. A term ends when its leader restarts.
 //! A refusal by apply is an answer, not a failure. One snapshot of the state is published per applied batch. A damaged
 //! log or snapshot is never served. Files with private parts of the state have mode 0600. A member has lost its vote

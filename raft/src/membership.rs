@@ -119,14 +119,15 @@ fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
         _ => None,
     };
     let (voters, learners) = (membership.voter_ids().collect(), membership.learner_ids().collect());
-    Some(Group { voters, learners, joint_target, removing: removing.current() })
+    Some(Group { voters, learners, joint_target, removing: removing.current(), lagging: core.lagging.current() })
 }
 
 async fn perform(core: &Core, change: Change) -> Result<(), String> {
     let raft = &core.raft;
     match change {
-        Change::AddLearner(id, addr) => {
-            raft.add_learner(id, BasicNode { addr }, false).await.map(drop).map_err(|e| e.to_string())
+        Change::AddLearners(added) => {
+            let add = ChangeMembers::AddNodes(added.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect());
+            raft.change_membership(add, true).await.map(drop).map_err(|e| e.to_string())
         }
         Change::SetVoters(voters) => raft.change_membership(voters, true).await.map(drop).map_err(|e| e.to_string()),
         Change::RemoveLearners(ids) => {

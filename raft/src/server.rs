@@ -6,11 +6,12 @@
 //! forced recovery are refused: see [`crate::history`].
 
 mod frames;
+mod relay;
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use basalt_model::{NodeId, StateView, Version};
+use basalt_model::{NodeId, StateView};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
@@ -24,13 +25,14 @@ use crate::transport::convert::{decode, encode};
 use crate::transport::proto::raft_server::{Raft, RaftServer};
 use crate::transport::proto::snapshot_chunk::Part;
 use crate::transport::proto::{
-    Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply, SnapshotChunk,
+    FollowReply, FollowRequest, Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply,
+    SnapshotChunk,
 };
 use crate::transport::{MAX_MESSAGE, PeerCertificate, Progress, removed};
 use crate::types::{AppendRequest, Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 /// Answers to the messages of a stream.
-type Replies = Pin<Box<dyn Stream<Item = Result<Reply, Status>> + Send>>;
+type Replies<T = Reply> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl RaftCluster {
     /// The gRPC service of the group, for the listener of the cluster port. Each request must include a
@@ -106,30 +108,9 @@ fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
     Ok(Response::new(Reply { body: encode(body)? }))
 }
 
-/// Decodes an append request, and rejects entries if there is no space for them.
-fn append_request(core: &Core, message: &Message) -> Result<AppendRequest, Status> {
-    let rpc: AppendRequest = decode(&message.body)?;
-    if history::is_former_leader(&rpc, applied(core)) {
-        return Err(former());
-    }
-    if !rpc.entries.is_empty() {
-        // Refused before the engine sees it: a failed write would stop the engine.
-        core.log.admit_reserved().map_err(Status::resource_exhausted)?;
-    }
-    Ok(rpc)
-}
-
 fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
     let rpc: VoteRequest = decode(&message.body)?;
-    if history::is_former_candidate(&rpc, applied(core)) { Err(former()) } else { Ok(rpc) }
-}
-
-fn applied(core: &Core) -> Version {
-    core.published.state.view.borrow().version
-}
-
-fn former() -> Status {
-    Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has advanced")
+    if history::is_former_candidate(&rpc, core.applied()) { Err(history::refusal()) } else { Ok(rpc) }
 }
 
 fn stopped(error: impl Into<EngineError>) -> Status {
@@ -184,7 +165,7 @@ fn answer(
 impl Raft for Service {
     async fn append(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.message(request)?;
-        let rpc = append_request(&core, &message)?;
+        let rpc = core.append_request(&message.body)?;
         let answer = core.raft.append_entries(rpc).await.map_err(stopped)?;
         core.record_leader_contact();
         reply(&answer)
@@ -199,7 +180,7 @@ impl Raft for Service {
         let (service, asked) = (Service(Arc::clone(&self.0)), Arc::clone(&core));
         let accept = move |message| {
             let (_, message) = service.checked(certificate.as_ref(), message)?;
-            append_request(&asked, &message)
+            asked.append_request(&message.body)
         };
         Ok(Response::new(answer(core, request.into_inner(), accept)))
     }
@@ -236,8 +217,8 @@ impl Raft for Service {
         };
         let core = self.admit(certificate.as_ref(), head.from)?;
         let (vote, meta): (Vote, SnapshotMeta) = (decode(&head.vote)?, decode(&head.meta)?);
-        if history::is_former(meta.last_log_id, applied(&core)) {
-            return Err(former());
+        if history::is_former(meta.last_log_id, core.applied()) {
+            return Err(history::refusal());
         }
         let full = |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
         let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(full)?;
@@ -255,6 +236,15 @@ impl Raft for Service {
         let finished = basalt_runtime::spawn_blocking("raft-snapshot-receive", move || receiver.finish()).await;
         let snapshot = finished.map_err(|e| Status::internal(e.to_string()))?.map_err(full)?;
         reply(&core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(stopped)?)
+    }
+
+    type FollowStream = Replies<FollowReply>;
+
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Replies<FollowReply>>, Status> {
+        let (certificate, asked) = (certificate(&request).cloned(), request.into_inner());
+        let (core, service) = (self.admit(certificate.as_ref(), asked.from)?, Service(Arc::clone(&self.0)));
+        let admit = move || service.admit(certificate.as_ref(), asked.from).map(drop);
+        Ok(Response::new(Box::pin(relay::entries(core, asked, admit))))
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {

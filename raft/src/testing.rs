@@ -1,5 +1,7 @@
 //! A cluster of one without consensus: the same apply, in memory.
 
+pub mod light;
+
 use async_trait::async_trait;
 use basalt_model::command::Init;
 use basalt_model::port::Standing;

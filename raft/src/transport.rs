@@ -37,6 +37,7 @@ pub(crate) enum Purpose {
     Heartbeat,
     Snapshot,
     Proposal,
+    Follow,
 }
 
 /// Progress of one member, or its refusal.

@@ -3,6 +3,7 @@
 
 pub(crate) mod harness;
 mod replication;
+mod spare;
 
 use std::time::{Duration, Instant};
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 mod behind;
 mod links;
+mod spare;
 
 const SECOND: Duration = Duration::from_secs(1);
 

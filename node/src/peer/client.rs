@@ -1,4 +1,4 @@
-//! The client side of the cluster port: one connection per request, over mutual TLS with resumed sessions. All calls to
+//! The client side of the cluster port: usually one connection per request, over mutual TLS with resumed sessions. All calls to
 //! other members use it, except Raft's and the join request, which is sent before a host has an identity.
 //!
 //! **Deadlines.** Connecting takes at most [`CONNECT`]. Waiting for an answer ends when the member goes offline;
@@ -12,13 +12,14 @@ use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use axum::body::Body;
 use basalt_api::peers::Peers;
-use basalt_model::{Cluster, NodeId};
+use basalt_model::{Cluster, MemberName, NodeId};
 use basalt_port::PortError;
 use basalt_remote::https;
 use basalt_runtime::{OnExit, Supervisor, chain};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -39,6 +40,14 @@ pub struct PeerClient {
     tls: ArcSwapOption<rustls::ClientConfig>,
 }
 
+/// An open connection to another member.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) node: NodeId,
+    name: MemberName,
+    sender: SendRequest<Body>,
+}
+
 impl PeerClient {
     /// Creates a client that cannot reach any member until [`PeerClient::identify`] is called.
     pub fn new(cluster: Arc<dyn Cluster>, supervisor: Supervisor) -> Self {
@@ -54,24 +63,42 @@ impl PeerClient {
     ///
     /// # Errors
     /// The member cannot be reached, or went offline before it answered.
-    pub async fn send(&self, node: NodeId, mut request: Request<Body>) -> Result<Response<Incoming>, PortError> {
+    pub async fn send(&self, node: NodeId, request: Request<Body>) -> Result<Response<Incoming>, PortError> {
+        self.send_over(&mut self.connect(node).await?, request).await
+    }
+
+    /// Opens a connection, which can carry one request after the other.
+    pub(super) async fn connect(&self, node: NodeId) -> Result<Connection, PortError> {
         let view = self.cluster.view();
         let member = view.members.get(&node).ok_or_else(|| PortError::Unavailable(format!("no member {node}")))?;
-        let gone = |why: String| PortError::Unavailable(format!("member {} cannot be reached: {why}", member.name));
+        let gone = |why: String| unreachable(&member.name, &why);
         let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
         let name = basalt_raft::pki::node_server_name(node);
         let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT).await;
-        let (mut sender, driver) = opened.map_err(|e| gone(chain(&e)))?;
+        let (sender, driver) = opened.map_err(|e| gone(chain(&e)))?;
         self.supervisor.spawn("peer connection", OnExit::Log, async move {
             if let Err(error) = driver.with_upgrades().await {
                 tracing::debug!(%error, "connection to another member ended");
             }
         });
+        Ok(Connection { node, name: member.name.clone(), sender })
+    }
+
+    /// Like [`PeerClient::send`]. The body of the previous answer must have been read.
+    pub(super) async fn send_over(
+        &self,
+        Connection { node, name, sender }: &mut Connection,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, PortError> {
         // HTTP/1.1 requires a host; members ignore it.
         request.headers_mut().insert(HOST, HeaderValue::from_static("member"));
+        let exchange = async {
+            sender.ready().await?;
+            sender.send_request(request).await
+        };
         tokio::select! {
-            answer = sender.send_request(request) => answer.map_err(|e| gone(chain(&e))),
-            () = self.offline(node) => Err(gone("it went offline before it answered".into())),
+            answer = exchange => answer.map_err(|e| unreachable(name, &chain(&e))),
+            () = self.offline(*node) => Err(unreachable(name, "it went offline before it answered")),
         }
     }
 
@@ -94,9 +121,7 @@ impl PeerClient {
         path: &str,
         body: &T,
     ) -> Result<Response<Incoming>, PortError> {
-        let json = serde_json::to_vec(body).map_err(|e| PortError::Internal(e.to_string()))?;
-        let request = Request::post(path).header(CONTENT_TYPE, "application/json").body(Body::from(json));
-        self.send(node, request.map_err(|e| PortError::Internal(e.to_string()))?).await
+        self.send(node, post_json(path, body)?).await
     }
 
     /// Sends a GET and returns the head of the answer; the answer's body streams.
@@ -126,6 +151,17 @@ impl PeerClient {
         };
         tokio::time::timeout(deadline, exchange).await.map_err(|_| late(node))?
     }
+}
+
+/// Builds a POST of `body` as JSON.
+pub(super) fn post_json(path: &str, body: &impl Serialize) -> Result<Request<Body>, PortError> {
+    let json = serde_json::to_vec(body).map_err(|e| PortError::Internal(e.to_string()))?;
+    let request = Request::post(path).header(CONTENT_TYPE, "application/json").body(Body::from(json));
+    request.map_err(|e| PortError::Internal(e.to_string()))
+}
+
+fn unreachable(name: &MemberName, why: &str) -> PortError {
+    PortError::Unavailable(format!("member {name} cannot be reached: {why}"))
 }
 
 fn succeeded(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incoming>, PortError> {

@@ -26,7 +26,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::client::PeerClient;
+use super::client::{Connection, PeerClient, post_json};
 
 /// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,6 +95,7 @@ async fn send(
 ) {
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut connection = None;
     loop {
         tick.tick().await;
         // Never wait for the host here: silence would count as being offline.
@@ -104,20 +105,27 @@ async fn send(
         leases.grants().follow(length, Instant::now());
         let standing = cluster.standing();
         heartbeats.record(standing.me, beat.clone().into());
+        // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters connect anew,
+        // which shows that the leader's port is open: see `unheard`.
+        connection.take_if(|open: &mut Connection| {
+            standing.leader != Some(open.node) || standing.voters.contains(&standing.me)
+        });
         let granted = match standing.leader {
             None => None,
             Some(leader) if leader == standing.me => leases.grant(standing.me, &standing),
             // Several attempts have to fit into a lease.
-            Some(leader) => match timeout((length / 5).min(TIMEOUT), ask(peers, leader, &beat)).await {
-                Ok(Ok(granted)) => granted,
-                failed => {
-                    if let Ok(Err(error)) = failed {
-                        tracing::debug!(%error, "cannot send a heartbeat to the leader");
+            Some(leader) => {
+                match timeout((length / 5).min(TIMEOUT), ask(peers, (leader, &mut connection), &beat)).await {
+                    Ok(Ok(granted)) => granted,
+                    failed => {
+                        if let Ok(Err(error)) = failed {
+                            tracing::debug!(%error, "cannot send a heartbeat to the leader");
+                        }
+                        tick.reset_after(RETRY);
+                        None
                     }
-                    tick.reset_after(RETRY);
-                    None
                 }
-            },
+            }
         };
         match granted {
             Some(grant) => leases.renew(grant, asked),
@@ -128,15 +136,24 @@ async fn send(
     }
 }
 
-/// Sends a heartbeat. Returns the lease that the leader grants, if it does.
-async fn ask(peers: &PeerClient, leader: NodeId, beat: &Beat) -> Result<Option<Grant>, PortError> {
-    let answer = peers.post(leader, super::HEARTBEAT, beat).await?;
-    if answer.status() != StatusCode::OK {
+/// Sends a heartbeat. Returns the lease that the leader grants, if it does. Only a connection that has worked is `kept`.
+async fn ask(
+    peers: &PeerClient,
+    (leader, kept): (NodeId, &mut Option<Connection>),
+    beat: &Beat,
+) -> Result<Option<Grant>, PortError> {
+    let mut connection = match kept.take() {
+        Some(connection) => connection,
+        None => peers.connect(leader).await?,
+    };
+    let (head, body) = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?.into_parts();
+    let body = axum::body::to_bytes(Body::new(body), LARGEST).await;
+    let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
+    *kept = Some(connection);
+    if head.status != StatusCode::OK {
         // A leader of an earlier release grants none.
         return Ok(None);
     }
-    let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST).await;
-    let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
     serde_json::from_slice(&body).map(Some).map_err(|error| PortError::Internal(error.to_string()))
 }
 

@@ -1,6 +1,6 @@
 //! Live states of guests on other members: requested when a list needs them, answered from memory, cached briefly.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ impl PeerLiveStates {
             let reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
             reported.get(node).is_none_or(|(at, _)| at.elapsed() > FRESH)
         };
-        let members: Vec<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
+        let members: BTreeSet<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
         join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
         let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         reported.retain(|node, _| members.contains(node));

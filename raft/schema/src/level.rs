@@ -15,5 +15,5 @@ pub const FEATURE_LEVEL: u32 = LEVEL_10;
 /// refuses some values that level 2 accepts.
 pub const LEVEL_9: u32 = 9;
 
-/// Feature level of the next release. It protects an instance together with its volumes.
+/// Feature level of the next release. It protects an instance together with its volumes, and has spare members.
 pub const LEVEL_10: u32 = 10;

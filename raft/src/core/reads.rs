@@ -1,6 +1,7 @@
 //! The read index: how much of the log a member must have applied for a linearizable read, or to have caught up.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use basalt_model::Version;
@@ -57,9 +58,15 @@ impl Core {
         }
     }
 
-    /// Records contact with a leader. After a silence, it is unknown how much this member has missed.
+    /// Records a message that a leader has sent to this member.
     pub(crate) fn record_leader_contact(&self) {
+        self.record_contact(false);
+    }
+
+    /// After a silence, it is unknown how much this member has missed.
+    pub(super) fn record_contact(&self, is_relayed: bool) {
         let mut contact = self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_relayed.store(is_relayed, Ordering::Relaxed);
         if contact.is_none_or(|at| at.elapsed() > self.election_max) {
             self.missed.send_replace(None);
         }

@@ -19,6 +19,8 @@ impl Core {
     pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
         let (watcher, candidate, follower) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
         let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_missed().await });
+        let spare = Arc::clone(self);
+        let _follow = basalt_runtime::spawn("raft-follow", async move { spare.follow_relays().await });
         // On the engine's thread, because its metrics change several times per commit.
         let _campaign = self.thread.spawn("raft-campaign", async move { candidate.campaign().await });
         let watching = self.thread.spawn("raft-status", async move { watcher.follow_engine().await });
@@ -87,6 +89,8 @@ impl Core {
             self.metrics.leader.set(number(seen.current_leader.unwrap_or(0)));
             self.metrics.is_leader.set(i64::from(now.mine));
         }
+        let relayable = seen.last_applied.filter(|_| seen.vote.is_committed()).map(|last| (seen.vote, last));
+        self.relayable.send_if_modified(|before| std::mem::replace(before, relayable) != relayable);
         self.metrics.term.set(number(seen.current_term));
         self.metrics.last_log_index.set(number(seen.last_log_index.unwrap_or(0)));
     }

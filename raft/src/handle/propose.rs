@@ -5,6 +5,7 @@
 //! it ends with a response or with `Unknown`.
 
 use std::error::Error as _;
+use std::future::pending;
 use std::time::{Duration, Instant};
 
 use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version, codec};
@@ -139,9 +140,22 @@ impl RaftCluster {
     async fn applied(&self, version: Version) -> Result<StateView, String> {
         let mut applied = self.published.state.applied.subscribe();
         let limit = self.options.commit_wait;
-        let reached =
-            timeout(limit, applied.wait_for(|applied| *applied >= version)).await.map(|found| found.map(drop));
-        match reached {
+        let fetch = async {
+            if let Ok(core) = self.core() {
+                // Boxed: it is large, and only spare members use it.
+                Box::pin(core.fetch(version)).await;
+            }
+            pending().await
+        };
+        let reached = async {
+            // The fetch may be dropped: its entries also come through the relay.
+            tokio::select! {
+                biased;
+                found = async { applied.wait_for(|applied| *applied >= version).await.map(drop) } => found,
+                never = fetch => never,
+            }
+        };
+        match timeout(limit, reached).await {
             Ok(Ok(())) => Ok(self.current()),
             Ok(Err(_)) => Err("this member has stopped".into()),
             Err(_) => Err(format!("it is in the log at {version}, but was not applied here within {limit:?}")),

@@ -7,6 +7,8 @@ use basalt_model::{NodeId, Timestamp, testing};
 
 use super::*;
 
+mod spare;
+
 fn member(id: u64, domain: &str, health: Health) -> Member {
     let mut member = testing::member(NodeId(id), &format!("n{id}"));
     member.announced.cluster_address = format!("h{id}:1");
@@ -35,15 +37,19 @@ fn set(ids: &[u64]) -> Option<Change> {
     Some(Change::SetVoters(ids.iter().copied().collect()))
 }
 
+fn add(ids: &[u64]) -> Option<Change> {
+    Some(Change::AddLearners(ids.iter().map(|id| (*id, format!("h{id}:1"))).collect()))
+}
+
 fn next(state: &ClusterState, group: &Group) -> Option<Change> {
     plan(state, group, 1, |_| true)
 }
 
 #[test]
-fn every_member_is_added_one_at_a_time() {
+fn members_are_added_as_learners_first() {
     let state = state(&[(1, "a", false), (2, "b", false), (3, "c", false)]);
-    assert_eq!(next(&state, &group(&[1], &[])), Some(Change::AddLearner(2, "h2:1".into())));
-    assert_eq!(next(&state, &group(&[1], &[2])), Some(Change::AddLearner(3, "h3:1".into())));
+    assert_eq!(next(&state, &group(&[1], &[])), add(&[2, 3]));
+    assert_eq!(next(&state, &group(&[1], &[2])), add(&[3]));
     assert_eq!(next(&state, &group(&[1], &[2, 3])), set(&[1, 2, 3]));
     assert_eq!(next(&state, &group(&[1, 2, 3], &[])), None);
 }
@@ -193,7 +199,9 @@ fn plans_converge() {
             assert!(step < 30, "seed {seed} does not converge: {group:?}");
             match plan(&state, &group, me, |_| true) {
                 None => break,
-                Some(Change::AddLearner(id, _)) => assert!(group.learners.insert(id), "seed {seed}"),
+                Some(Change::AddLearners(added)) => {
+                    assert!(added.into_keys().all(|id| group.learners.insert(id)), "seed {seed}");
+                }
                 Some(Change::SetVoters(voters)) => {
                     assert!(voters.len() % 2 == 1 && voters.len() <= 3, "seed {seed}");
                     let online = voters.iter().filter(|id| healthy(&state, **id, me)).count();
@@ -238,7 +246,7 @@ impl Simulation {
             return false;
         };
         match change {
-            Change::AddLearner(id, _) => drop(self.group.learners.insert(id)),
+            Change::AddLearners(added) => self.group.learners.extend(added.keys()),
             Change::SetVoters(voters) => {
                 assert!(self.quorum(&self.group.voters) && self.quorum(&voters), "{voters:?} cannot agree");
                 let all: BTreeSet<u64> = self.group.voters.union(&self.group.learners).copied().collect();

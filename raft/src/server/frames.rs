@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::debug;
 
-use super::{Service, append_request, stopped};
+use super::{Service, stopped};
 use crate::core::Core;
 use crate::handle::RaftCluster;
 use crate::tls::peer_fingerprint;
@@ -88,7 +88,7 @@ async fn answer(
                 requests = requests.and_then(|requests| {
                     let (_, message) = service.checked(certificate, message?)?;
                     let too_many = |_| Status::resource_exhausted(format!("more than {WINDOW} messages are unanswered"));
-                    requests.try_send(append_request(core, &message)?).map_err(too_many)?;
+                    requests.try_send(core.append_request(&message.body)?).map_err(too_many)?;
                     Ok(requests)
                 });
             }

@@ -1,10 +1,10 @@
 //! The log's entries and hard state in memory, and the size of the entries.
 
 use std::collections::VecDeque;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use super::writer::HardState;
-use crate::types::{Entry, LogId, entry_bytes};
+use crate::types::{Entry, LogId, MAX_BYTES, entry_bytes};
 
 /// Content of the log.
 #[derive(Debug, Default)]
@@ -65,6 +65,18 @@ impl Content {
             kept > limit
         });
         beyond.map(|entry| entry.log_id.index())
+    }
+
+    /// As many of these entries as go into one message.
+    pub(super) fn message(&self, range: Range<u64>) -> Vec<Entry> {
+        let mut entries = self.range(&range);
+        let mut bytes = 0;
+        let last = entries.iter().position(|entry| {
+            bytes += entry_bytes(entry);
+            bytes >= MAX_BYTES
+        });
+        entries.truncate(last.map_or(usize::MAX, |last| last + 1));
+        entries
     }
 
     pub(super) fn range(&self, range: &impl RangeBounds<u64>) -> Vec<Entry> {

@@ -25,7 +25,7 @@ use super::spare::{self, Spare};
 use super::writer::{Writer, open_segment, segment_path};
 use crate::Error;
 use crate::metrics::Metrics;
-use crate::types::{Entry, IoFlushed, LogId, MAX_BYTES, TypeConfig, Vote, entry_bytes};
+use crate::types::{Entry, IoFlushed, LogId, TypeConfig, Vote};
 
 /// Handle of the log; clones share it. Implements openraft's log storage.
 #[derive(Debug, Clone)]
@@ -133,6 +133,15 @@ impl Log {
         self.content().last_beyond(limit)
     }
 
+    /// The id of the entry at `index`, and the entries for one message that follow it, up to `last`. `None` if the next
+    /// entry was purged.
+    pub(crate) fn after(&self, index: u64, last: u64) -> Option<(LogId, Vec<Entry>)> {
+        let content = self.content();
+        let kept = content.range(&(index..=index)).pop().map(|entry| entry.log_id);
+        let previous = kept.or(content.hard_state.purged.filter(|purged| purged.index() == index))?;
+        Some((previous, content.message(index + 1..last + 1)))
+    }
+
     /// Writes the queued operations and ends the threads, so that the directory can be opened again.
     pub(crate) async fn close(&self) -> io::Result<()> {
         let closed = self.submit(Op::Stop).await;
@@ -174,14 +183,7 @@ impl RaftLogReader<TypeConfig> for Log {
 
     /// Entries for one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let mut entries = self.content().range(&(start..end));
-        let mut bytes = 0;
-        let last = entries.iter().position(|entry| {
-            bytes += entry_bytes(entry);
-            bytes >= MAX_BYTES
-        });
-        entries.truncate(last.map_or(usize::MAX, |last| last + 1));
-        Ok(entries)
+        Ok(self.content().message(start..end))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

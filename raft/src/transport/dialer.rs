@@ -126,6 +126,11 @@ impl Dialer {
         Ok(RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
     }
 
+    /// Closes a connection once its calls have ended.
+    pub(crate) fn close(&self, id: u64, purpose: Purpose) {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).remove(&(id, purpose));
+    }
+
     /// A channel that connects on first use, and again after a failure.
     fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
         let host = pki::node_server_name(NodeId(id)).to_str().into_owned();

@@ -36,6 +36,7 @@ pub mod pools;
 mod program;
 pub mod raft;
 mod report;
+pub mod scale;
 mod setting;
 pub mod shared;
 pub mod snapshots;

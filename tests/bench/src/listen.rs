@@ -45,7 +45,7 @@ pub fn latencies(api: &Api, instance: &str, count: usize, writes: usize) -> Resu
     Ok(times)
 }
 
-fn open(api: &Api) -> Result<BufReader<UnixStream>> {
+pub(super) fn open(api: &Api) -> Result<BufReader<UnixStream>> {
     let mut stream = BufReader::new(UnixStream::connect(api.socket()).context("connect a listener")?);
     stream.get_mut().write_all(
         b"GET /1.0/events?type=lifecycle HTTP/1.1\r\nHost: bench\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\

@@ -10,13 +10,13 @@ use basalt_tests::testbed;
 use super::busy::Watch;
 use super::{
     Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, layers, live, members, micro, moves,
-    northbound, number, ovsdb, page, placement, plug, pools, raft, setting, shared, snapshots, soak, span, streams,
-    vms, web,
+    northbound, number, ovsdb, page, placement, plug, pools, raft, scale, setting, shared, snapshots, soak, span,
+    streams, vms, web,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 27] = [
+const PARTS: [Part; 28] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -25,6 +25,7 @@ const PARTS: [Part; 27] = [
     ("growth", growth::measure),
     ("members", members::measure),
     ("placement", placement::measure),
+    ("scale", scale::measure),
     ("moves", moves::measure),
     ("earlier", earlier::measure),
     ("plug", plug::measure),

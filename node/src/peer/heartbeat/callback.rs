@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basalt_controller::health::{Heartbeats, Port};
 use basalt_model::member::Member;
-use basalt_model::{Cluster, StateView};
+use basalt_model::{Cluster, ClusterState, StateView};
 use basalt_remote::https;
 use futures_util::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -16,20 +16,33 @@ use crate::peer::client::PeerClient;
 
 /// Interval between calls, and time limit for an answer.
 const PERIOD: Duration = Duration::from_secs(2);
+/// Most healthy members that are called in one period. Each call takes two TLS handshakes.
+const MAX_CALLS: usize = 32;
 
-/// Calls all members while this one leads.
+/// Calls the members while this one leads.
 pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     let mut tick = interval(PERIOD);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
+    for round in 0.. {
         tick.tick().await;
         let standing = cluster.standing();
         if standing.leader == Some(standing.me) {
             let view = cluster.view();
             let call = |member| call(member, member.id == standing.me, &view, &peers, &heartbeats);
-            join_all(view.members.values().map(call)).await;
+            join_all(due(&view, &heartbeats, round).map(call)).await;
         }
     }
+}
+
+/// The members to call in this round. Healthy ones take turns; the others are always called, as one failed call must not
+/// count as a lasting failure.
+fn due<'a>(state: &'a ClusterState, heartbeats: &'a Heartbeats, round: usize) -> impl Iterator<Item = &'a Member> {
+    let rounds = state.members.len().div_ceil(MAX_CALLS);
+    state.members.values().enumerate().filter_map(move |(place, member)| {
+        let fails = |port| heartbeats.unanswered(member.id, port).is_some_and(|time| !time.is_zero());
+        let is_due = place % rounds == round % rounds || !state.online(member.id) || Port::ALL.into_iter().any(fails);
+        is_due.then_some(member)
+    })
 }
 
 async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
@@ -82,6 +95,21 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId(1);
+
+    #[test]
+    fn healthy_members_take_turns() {
+        let (mut state, heartbeats) = (ClusterState::default(), Heartbeats::default());
+        for id in (1..=96).map(NodeId) {
+            state.members.insert(id, testing::member(id, &format!("node{id}")));
+        }
+        heartbeats.called(NodeId(50), Port::Api, false);
+        std::thread::sleep(Duration::from_millis(1));
+        let mut calls = std::collections::BTreeMap::<u64, usize>::new();
+        for member in (0..3).flat_map(|round| due(&state, &heartbeats, round)) {
+            *calls.entry(member.id.0).or_default() += 1;
+        }
+        assert_eq!(calls, (1..=96).map(|id| (id, if id == 50 { 3 } else { 1 })).collect());
+    }
 
     #[tokio::test]
     async fn a_member_is_reached_as_long_as_its_ports_answer() {

@@ -1,18 +1,25 @@
 //! Which members vote in the Raft group, and how the group gets there.
 //!
-//! Every member is in the group, at least as a learner. `cluster.max_voters` of them vote, or the largest odd number
-//! that the members allow. So two members have one voter: with two voters, the loss of either would stop both, and with
-//! one, only the loss of that one does.
+//! `cluster.max_voters` members vote, or the largest odd number that the members allow. So two members have one voter:
+//! with two voters, the loss of either would stop both, and with one, only the loss of that one does.
 //!
 //! Healthy members are preferred as voters over silent ones, then a spread over many failure domains, then the current
 //! voters. The leader stays a voter. A silent voter is replaced as soon as a healthy learner can take its place; a
 //! silent learner is never promoted. Members to which the operator gave the role `database-client` vote only if there
 //! is no other.
+//!
+//! Up to [`MAX_LEARNERS`] healthy members are learners. From level 10, the others are spare members: they are outside the
+//! group and get the log from a learner, so that the leader's work per commit has a limit. A member that may be unable to
+//! do so is a learner too, until it has caught up: one that is new, offline, or too far behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Health, Member, Role};
+use crate::level::LEVEL_10;
 use crate::{ClusterState, NodeId, keys};
+
+/// Most healthy learners. With 1,000 members, each relays the log to about 125.
+pub const MAX_LEARNERS: usize = 8;
 
 /// The group's membership, as the engine has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,14 +30,23 @@ pub struct Group {
     pub joint_target: Option<BTreeSet<u64>>,
     /// Members whose removal was requested: others must take over their votes.
     pub removing: BTreeSet<u64>,
+    /// Spare members that need entries which the log no longer has.
+    pub lagging: BTreeSet<u64>,
+}
+
+impl Group {
+    fn contains(&self, id: u64) -> bool {
+        self.voters.contains(&id) || self.learners.contains(&id)
+    }
 }
 
 /// One change of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    AddLearner(u64, String),
+    /// Add these members, which have these addresses.
+    AddLearners(BTreeMap<u64, String>),
     SetVoters(BTreeSet<u64>),
-    /// Drop these learners, which are no longer members.
+    /// Drop these learners, which are spare or no longer members.
     RemoveLearners(BTreeSet<u64>),
     /// This leader must lose its vote: transfer leadership to another voter.
     TransferLeadership(u64),
@@ -44,11 +60,13 @@ pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64
     if !state.initialised() {
         return None;
     }
-    let known = |id: u64| group.voters.contains(&id) || group.learners.contains(&id);
-    if let Some(member) = state.members.values().find(|m| !known(m.id.0)) {
-        return Some(Change::AddLearner(member.id.0, member.announced.cluster_address.clone()));
-    }
     let wanted = wanted_voters(state, group, me);
+    let spare = spare_members(state, group, &wanted, me);
+    let missing = state.members.values().filter(|m| !group.contains(m.id.0) && !spare.contains(&m.id.0));
+    let missing: BTreeMap<u64, String> = missing.map(|m| (m.id.0, m.announced.cluster_address.clone())).collect();
+    if !missing.is_empty() {
+        return Some(Change::AddLearners(missing));
+    }
     let stays = wanted.contains(&me);
     let can_lead = |id: &&u64| group.voters.contains(id) && healthy(state, **id, me) && caught_up(**id);
     if !stays && let Some(target) = wanted.iter().find(can_lead) {
@@ -61,8 +79,28 @@ pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64
         return ready.then_some(Change::SetVoters(wanted));
     }
     let is_former = |id: &u64| !state.members.contains_key(&NodeId(*id)) && !group.removing.contains(id);
-    let former: BTreeSet<u64> = group.learners.iter().copied().filter(is_former).collect();
-    (!former.is_empty()).then_some(Change::RemoveLearners(former))
+    let leaves = |id: &u64| is_former(id) || spare.contains(id) && caught_up(*id);
+    let leaving: BTreeSet<u64> = group.learners.iter().copied().filter(leaves).collect();
+    (!leaving.is_empty()).then_some(Change::RemoveLearners(leaving))
+}
+
+/// The members that need not be in a group with these `voters`. Learners are chosen like voters, which they may become.
+fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, me: u64) -> BTreeSet<u64> {
+    if state.feature_level < LEVEL_10 {
+        return BTreeSet::new();
+    }
+    let mut spare: Vec<&Member> =
+        state.members.values().filter(|m| !voters.contains(&m.id.0) && (m.id.0 == me || is_heard(m))).collect();
+    let mut used: BTreeMap<&str, usize> = BTreeMap::new();
+    for _ in 0..MAX_LEARNERS {
+        let cost = |m: &Member| {
+            let neighbours = used.get(m.failure_domain.as_str()).copied().unwrap_or(0);
+            (m.roles.contains(&Role::DatabaseClient), neighbours, !group.contains(m.id.0), m.id)
+        };
+        let Some(best) = (0..spare.len()).min_by_key(|at| cost(spare[*at])) else { break };
+        *used.entry(&spare.swap_remove(best).failure_domain).or_default() += 1;
+    }
+    spare.iter().map(|m| m.id.0).filter(|id| !group.lagging.contains(id)).collect()
 }
 
 fn wanted_voters(state: &ClusterState, group: &Group, me: u64) -> BTreeSet<u64> {
@@ -76,29 +114,32 @@ fn wanted_voters(state: &ClusterState, group: &Group, me: u64) -> BTreeSet<u64> 
 }
 
 fn healthy(state: &ClusterState, id: u64, me: u64) -> bool {
-    // A member that was admitted but never heard of may not exist: it must not count for a quorum.
-    let online = |m: &Member| m.health == Health::Online && !m.awaited;
-    id == me || state.members.get(&NodeId(id)).is_some_and(online)
+    id == me || state.members.get(&NodeId(id)).is_some_and(is_heard)
+}
+
+/// Whether a member is online. One that was admitted but never heard of may not exist: it must not count for a quorum.
+pub fn is_heard(member: &Member) -> bool {
+    member.health == Health::Online && !member.awaited
 }
 
 fn choose<'a>(state: &ClusterState, among: impl Iterator<Item = &'a Member>, group: &Group, me: u64) -> BTreeSet<u64> {
     let limit = keys::cluster::MAX_VOTERS.of(&state.config);
-    let healthy = |id: u64| healthy(state, id, me);
-    let mut candidates: Vec<(u64, &str)> = among
-        .map(|m| (m.id.0, m.failure_domain.as_str()))
-        .filter(|(id, _)| group.voters.contains(id) || healthy(*id))
+    let mut candidates: Vec<(u64, &str, bool)> = among
+        .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == me || is_heard(m)))
+        .filter(|(id, _, healthy)| group.voters.contains(id) || *healthy)
         .collect();
     // A majority of the voters must be online, so fewer members online mean fewer voters.
-    let online = candidates.iter().filter(|(id, _)| healthy(*id)).count();
+    let online = candidates.iter().filter(|(.., healthy)| *healthy).count();
     let size = largest_odd(candidates.len().min(limit)).min((online * 2).saturating_sub(1));
     let mut used: BTreeMap<&str, usize> = BTreeMap::new();
     let mut chosen = BTreeSet::new();
     while chosen.len() < size {
-        let cost = |(id, domain): &(u64, &str)| {
-            (*id != me, !healthy(*id), used.get(domain).copied().unwrap_or(0), !group.voters.contains(id), *id)
+        let cost = |(id, domain, healthy): &(u64, &str, bool)| {
+            let neighbours = used.get(domain).copied().unwrap_or(0);
+            (*id != me, !healthy, neighbours, !group.voters.contains(id), !group.contains(*id), *id)
         };
         let Some(best) = candidates.iter().copied().min_by_key(cost) else { break };
-        candidates.retain(|(id, _)| *id != best.0);
+        candidates.retain(|(id, ..)| *id != best.0);
         *used.entry(best.1).or_default() += 1;
         chosen.insert(best.0);
     }

@@ -40,7 +40,7 @@ pub(crate) fn reconcile(world: &mut World) -> Result<(), String> {
     let Some(change) = change else { return Ok(()) };
     world.note(|| format!("{leader} changes the group: {change:?}"));
     match change {
-        Change::AddLearner(id, _) => drop(world.group.learners.insert(id)),
+        Change::AddLearners(added) => world.group.learners.extend(added.keys()),
         Change::SetVoters(voters) if world.majority(leader, &voters) => {
             let all: BTreeSet<u64> = world.group.voters.union(&world.group.learners).copied().collect();
             world.group.learners = all.difference(&voters).copied().collect();

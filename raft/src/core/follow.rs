@@ -1,0 +1,142 @@
+//! A spare member follows the log through a relay: see [`basalt_model::member::voting`] for who is one.
+//!
+//! ```text
+//!   leader --> voters
+//!          '-> learners --> spare members     committed entries and heartbeats, under the leader's vote
+//! ```
+//! A relay sends only messages that the leader could have sent itself. So the engine treats them like the leader's, and
+//! they may arrive late, twice, or while the leader sends its own.
+//!
+//! A member may miss the entry that takes it out of the group. So each one that hears no leader asks for the log, and the
+//! relay decides whether it is spare.
+//!
+//! **Failure.** If a relay fails, the member asks the other learners, then the voters, and the leader last. The leader
+//! makes it a learner for a while if it needs a snapshot, or if it goes offline because it finds none of them.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
+
+use basalt_model::member::voting::{MAX_LEARNERS, is_heard};
+use basalt_model::{ClusterState, NodeId, Version};
+use openraft::raft::AppendEntriesResponse;
+use tokio::time::sleep;
+use tonic::{Code, Status};
+
+use super::Core;
+use crate::transport::Purpose;
+use crate::transport::proto::FollowRequest;
+use crate::types::Metrics;
+
+/// Most entries that a member fetches from the leader. More would cost the leader as much as a learner does.
+pub(crate) const MAX_FETCH: u64 = 32;
+/// Delay between attempts in a cluster that is too small for spare members, as far as this member knows.
+const SELDOM: Duration = Duration::from_secs(5);
+/// How often a member checks whether it could use the relay that it prefers.
+const REVIEW: Duration = Duration::from_secs(10);
+
+/// The members that `me` asks for the log, in this order. It differs between members, which spreads them evenly, and a new
+/// learner moves only its own share of them.
+pub(crate) fn relays(me: u64, seen: &Metrics, state: &ClusterState) -> Vec<u64> {
+    let group = seen.membership_config.membership();
+    let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_heard);
+    let mut relays: Vec<u64> = group.learner_ids().filter(is_healthy).chain(group.voter_ids()).collect();
+    relays.retain(|id| *id != me);
+    relays.sort_by_cached_key(|id| {
+        let mut hasher = DefaultHasher::new();
+        (me, id).hash(&mut hasher);
+        (seen.current_leader == Some(*id), group.voter_ids().any(|voter| voter == *id), hasher.finish())
+    });
+    relays
+}
+
+impl Core {
+    /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
+    pub(super) async fn follow_relays(&self) {
+        let mut asked = Instant::now();
+        loop {
+            sleep(self.election_max / 4).await;
+            let is_small = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
+            if is_small
+                && !self.is_relayed()
+                && self.leader_contact().max(Some(asked)).is_some_and(|at| at.elapsed() < SELDOM)
+            {
+                continue;
+            }
+            if self.needs_relay() {
+                self.follow_any().await;
+                asked = Instant::now();
+            }
+        }
+    }
+
+    fn needs_relay(&self) -> bool {
+        let is_silent = self.leader_contact().is_none_or(|at| at.elapsed() >= self.election_max / 2);
+        (is_silent || self.is_relayed())
+            && self.leader() != Some(self.identity.node_id.0)
+            && !*self.published.removed.borrow()
+    }
+
+    /// Follows one relay after the other, each until it fails.
+    async fn follow_any(&self) {
+        let mut relays = self.relays().into_iter();
+        while let Some(relay) = relays.next().filter(|_| self.needs_relay()) {
+            // Both arms may be dropped: the next stream begins after what was applied.
+            let ended = tokio::select! {
+                ended = self.follow(relay, Purpose::Follow, None) => ended,
+                () = self.finds_better(relay) => Ok(()),
+            };
+            self.dialer.close(relay, Purpose::Follow);
+            match ended {
+                Ok(()) => return,
+                // The other relays purge their logs at about the same time.
+                Err(status) if status.code() == Code::OutOfRange => {
+                    relays = Vec::from_iter(relays.next_back()).into_iter()
+                }
+                Err(status) => self.dialer.note(relay, &status),
+            }
+        }
+    }
+
+    fn relays(&self) -> Vec<u64> {
+        let view = self.published.state.view.borrow().clone();
+        relays(self.identity.node_id.0, &self.engine_metrics(), &view)
+    }
+
+    /// Returns once the preferred relay is another one than this, and works.
+    async fn finds_better(&self, relay: u64) {
+        loop {
+            sleep(REVIEW).await;
+            if let Some(first) = self.relays().first().filter(|first| **first != relay)
+                && self.follow(*first, Purpose::Follow, Some(0)).await.is_ok()
+            {
+                return;
+            }
+        }
+    }
+
+    /// On a spare member: gets the entries up to `version` from the leader, for a caller who should not wait for the relay.
+    pub(crate) async fn fetch(&self, version: Version) {
+        let missing = version.0.saturating_sub(self.applied().0);
+        if self.is_relayed()
+            && (1..=MAX_FETCH).contains(&missing)
+            && let Some(leader) = self.leader()
+            && let Err(status) = self.follow(leader, Purpose::Proposal, Some(version.0)).await
+        {
+            self.dialer.note(leader, &status);
+        }
+    }
+
+    /// Appends what `relay` sends, up to the entry `until`.
+    async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
+        let asked = FollowRequest { from: self.identity.node_id.0, after: self.applied().0, until };
+        let mut client = self.dialer.client(relay, &self.address(relay), purpose)?;
+        let mut replies = client.follow(asked).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            match self.raft.append_entries(self.append_request(&reply.body)?).await {
+                Ok(AppendEntriesResponse::Success) => self.record_contact(true),
+                refused => return Err(Status::aborted(format!("the relayed entries were refused: {refused:?}"))),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,31 @@
+//! What members have recently reported to the leader about themselves. It is kept in memory only.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+/// How long a notice counts. By then, the leader has acted on it, or sees for itself whether the member has caught up.
+const VALIDITY: Duration = Duration::from_secs(4);
+
+/// When each member has last sent a notice of one kind.
+#[derive(Debug, Default)]
+pub(crate) struct Notices(watch::Sender<BTreeMap<u64, Instant>>);
+
+impl Notices {
+    pub(crate) fn add(&self, id: u64) {
+        self.0.send_modify(|all| {
+            all.insert(id, Instant::now());
+        });
+    }
+
+    /// Those whose notice still counts.
+    pub(crate) fn current(&self) -> BTreeSet<u64> {
+        self.0.borrow().iter().filter(|(_, at)| at.elapsed() < VALIDITY).map(|(id, _)| *id).collect()
+    }
+
+    /// Changes with each notice.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Instant>> {
+        self.0.subscribe()
+    }
+}

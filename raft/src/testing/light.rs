@@ -1,0 +1,172 @@
+//! A member without a log or a state, so that one host can run a thousand.
+//!
+//! It uses the real protocol under its own identity: the leader and the relays send it everything that they send to any
+//! member. It discards that, and shows the state of a real replica in the same process. It cannot vote or relay.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::port::Standing;
+use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
+use openraft::raft::StreamAppendError;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_rustls::server::TlsStream;
+use tonic::{Code, Status, Streaming};
+
+use crate::core::{MAX_FETCH, relays};
+use crate::handle::RaftCluster;
+use crate::transport::convert::{decode, encode};
+use crate::transport::dialer::Dialer;
+use crate::transport::frames::Frames;
+use crate::transport::proto::{
+    FollowRequest, FrameReply, Message, ProposeRequest, Reply, SnapshotChunk, frame_reply, propose_reply,
+    snapshot_chunk,
+};
+use crate::transport::{Progress, Purpose};
+use crate::types::{AppendRequest, Request, SnapshotMeta, SnapshotResponse};
+use crate::{Error, NodeIdentity, tls};
+
+/// How long the leader sends nothing before a relay is asked.
+const SILENCE: Duration = Duration::from_millis(250);
+
+/// See the module.
+#[derive(Debug)]
+pub struct LightMember {
+    me: NodeId,
+    replica: Arc<RaftCluster>,
+    dialer: Dialer,
+    /// Index of the last entry received.
+    last: AtomicU64,
+    /// When the leader has last sent something.
+    contact: Mutex<Instant>,
+}
+
+impl LightMember {
+    /// # Errors
+    /// The identity is not usable.
+    pub fn new(identity: &NodeIdentity, replica: Arc<RaftCluster>) -> Result<Arc<Self>, Error> {
+        let (me, view) = (identity.node_id, replica.views());
+        let dialer = Dialer::new(me, view, &*tls::client_config(identity)?, watch::Sender::default());
+        Ok(Arc::new(LightMember { me, replica, dialer, last: AtomicU64::new(0), contact: Mutex::new(Instant::now()) }))
+    }
+
+    /// The last entry that this member has received.
+    pub fn received(&self) -> Version {
+        Version(self.last.load(Ordering::Relaxed))
+    }
+
+    /// Like [`RaftCluster::serve_frames`].
+    pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
+        let Ok(mut frames) = Frames::new(stream.into()) else { return };
+        while let Ok(message) = frames.receive::<Message>().await
+            && let Ok(progress) = decode(&message.body).and_then(|request| encode(&self.append(&request)))
+            && frames.queue(&FrameReply { outcome: Some(frame_reply::Outcome::Progress(progress)) }).is_ok()
+        {}
+    }
+
+    fn append(&self, request: &AppendRequest) -> Progress {
+        *self.contact.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        if let Some(missing) = request.prev_log_id.filter(|id| id.index() > self.received().0) {
+            return Err(StreamAppendError::Conflict(missing));
+        }
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.last.fetch_max(last.map_or(0, |id| id.index()), Ordering::Relaxed);
+        Ok(last)
+    }
+
+    /// Like [`RaftCluster::service`], but it only takes snapshots.
+    pub fn service(self: &Arc<Self>) -> axum::Router {
+        let member = Arc::clone(self);
+        let install =
+            tower::service_fn(move |request: tonic::Request<_>| Arc::clone(&member).install(request.into_inner()));
+        let route = async move |request: axum::extract::Request| {
+            tonic::server::Grpc::new(tonic_prost::ProstCodec::default()).client_streaming(install, request).await
+        };
+        axum::Router::new().route("/basalt.raft.v1.Raft/Snapshot", axum::routing::post(route))
+    }
+
+    async fn install(self: Arc<Self>, mut chunks: Streaming<SnapshotChunk>) -> Result<tonic::Response<Reply>, Status> {
+        let Some(snapshot_chunk::Part::Head(head)) = chunks.message().await?.and_then(|chunk| chunk.part) else {
+            return Err(Status::invalid_argument("a snapshot must begin with a header"));
+        };
+        while chunks.message().await?.is_some() {}
+        let meta: SnapshotMeta = decode(&head.meta)?;
+        self.last.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
+        Ok(tonic::Response::new(Reply { body: encode(&SnapshotResponse::new(decode(&head.vote)?))? }))
+    }
+
+    /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
+    pub async fn follow_relays(&self) {
+        let is_silent = || self.contact.lock().unwrap_or_else(PoisonError::into_inner).elapsed() >= SILENCE;
+        loop {
+            tokio::time::sleep(SILENCE).await;
+            let Some(core) = self.replica.core().ok().filter(|_| self.received().0 > 0) else { continue };
+            let mut relays = relays(self.me.0, &core.engine_metrics(), &self.view()).into_iter();
+            while let Some(relay) = relays.next().filter(|_| is_silent()) {
+                let ended = self.follow(relay, Purpose::Follow, None).await;
+                self.dialer.close(relay, Purpose::Follow);
+                if ended.is_err_and(|status| status.code() == Code::OutOfRange) {
+                    relays = Vec::from_iter(relays.next_back()).into_iter();
+                }
+            }
+        }
+    }
+
+    async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
+        let asked = FollowRequest { from: self.me.0, after: self.received().0, until };
+        let mut replies = self.dialer.client(relay, "", purpose)?.follow(asked).await?.into_inner();
+        while let Some(reply) = replies.message().await? {
+            self.last.fetch_max(reply.last, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt, and returns the index of the entry.
+    async fn forward(&self, command: &Command) -> Result<u64, Status> {
+        let leader = self.standing().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
+        let request = Request::encode(command).map_err(|error| Status::internal(error.to_string()))?;
+        let (command, feature_level) = (request.as_bytes().clone(), command.feature_level());
+        let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
+        let reply = client.propose(ProposeRequest { from: self.me.0, command, feature_level }).await?.into_inner();
+        if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
+            return Err(Status::aborted(format!("{:?}", reply.outcome)));
+        }
+        if (1..=MAX_FETCH).contains(&reply.index.saturating_sub(self.received().0)) {
+            // The leader refuses this while the member is a learner.
+            let _ = self.follow(leader, Purpose::Proposal, Some(reply.index)).await;
+        }
+        Ok(reply.index)
+    }
+}
+
+#[async_trait]
+impl Cluster for LightMember {
+    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
+        let index = self.forward(&command).await.map_err(|status| ProposeError::Unknown(status.message().into()))?;
+        self.replica.changed_since(Version(index - 1)).await;
+        Ok(Applied { version: Version(index) })
+    }
+
+    fn view(&self) -> StateView {
+        self.replica.view()
+    }
+
+    async fn linearizable(&self) -> Result<StateView, ReadError> {
+        self.replica.linearizable().await
+    }
+
+    async fn changed_since(&self, version: Version) -> StateView {
+        self.replica.changed_since(version).await
+    }
+
+    async fn settings_changed_since(&self, version: Version) -> StateView {
+        self.replica.settings_changed_since(version).await
+    }
+
+    fn standing(&self) -> Standing {
+        Standing { me: self.me, ..self.replica.standing() }
+    }
+}
