@@ -60,8 +60,8 @@ fn waits(view: &StateView) -> bool {
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
 pub(super) fn knows(heartbeats: &Heartbeats, view: &StateView) -> bool {
-    let all_heard = view.members.keys().all(|node| !view.online(*node) || heartbeats.heard(*node));
-    heartbeats.leading_for().is_some_and(|time| all_heard || time > LISTEN)
+    let all_heard = || view.members.keys().all(|node| !view.online(*node) || heartbeats.heard(*node));
+    heartbeats.leading_for().is_some_and(|time| time > LISTEN || all_heard())
 }
 
 /// Returns at most one decision per waiting instance. Refusals for temporary reasons are held back while the instance

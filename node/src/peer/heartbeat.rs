@@ -105,7 +105,7 @@ async fn send(
         leases.grants().follow(length, Instant::now());
         let standing = cluster.standing();
         heartbeats.record(standing.me, beat.clone().into());
-        // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters connect anew,
+        // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters reconnect,
         // which shows that the leader's port is open: see `unheard`.
         connection.take_if(|open: &mut Connection| {
             standing.leader != Some(open.node) || standing.voters.contains(&standing.me)

@@ -1,8 +1,9 @@
 //! Listeners: the unix socket, the public API, browsers, metrics, the cluster port.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
@@ -13,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use basalt_api::serve::{Limits, OtherProtocol, Reception, TlsSlot};
 use basalt_api::{Api, Origin};
 use basalt_model::secrets::Secrets;
-use basalt_model::{Cluster, StateView, keys};
+use basalt_model::{Cluster, Fingerprint, NodeId, keys};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{OnExit, Shutdown};
 use futures_util::FutureExt;
@@ -142,6 +143,7 @@ fn cluster_router(routes: Router, api: &Arc<Api>, raft: &Arc<RaftCluster>, servi
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
+    let callers = Arc::new(Callers { cluster: services.cluster.clone(), known: Mutex::default() });
     let internal = Router::new()
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .merge(crate::peer::history::routes(api.history()))
@@ -157,9 +159,9 @@ fn cluster_router(routes: Router, api: &Arc<Api>, raft: &Arc<RaftCluster>, servi
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
         .merge(backup_targets::routes(services.cluster.clone()))
         .merge(serve::member_routes(services.recovery.clone()))
-        .layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
+        .layer(middleware::from_fn_with_state(callers.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(show_certificate));
-    let api = routes.layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
+    let api = routes.layer(middleware::from_fn_with_state(callers, only_members));
     // tonic's router answers unknown paths with its own "unimplemented"; one fallback is enough.
     api.merge(internal).merge(raft.reset_fallback())
 }
@@ -175,11 +177,11 @@ async fn show_certificate(mut request: Request, next: Next) -> Response {
 
 /// Admits current members only, and adds the caller's identity to the request.
 async fn only_members(
-    axum::extract::State(cluster): axum::extract::State<Arc<dyn Cluster>>,
+    axum::extract::State(callers): axum::extract::State<Arc<Callers>>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let Some(caller) = caller(&cluster.view(), request.extensions().get::<Origin>()) else {
+    let Some(caller) = callers.find(request.extensions().get::<Origin>()) else {
         tracing::warn!("a certificate of the cluster's CA that belongs to no member was refused");
         return (http::StatusCode::FORBIDDEN, "not a member of this cluster").into_response();
     };
@@ -187,7 +189,23 @@ async fn only_members(
     next.run(request).await
 }
 
-fn caller(view: &StateView, origin: Option<&Origin>) -> Option<Caller> {
-    let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
-    view.members.values().find(|m| m.certificate == certificate.fingerprint).map(|m| Caller(m.id))
+/// Finds members by their certificates. Searching all for each heartbeat would take quadratic time.
+struct Callers {
+    cluster: Arc<dyn Cluster>,
+    /// Only a hint: the state decides.
+    known: Mutex<BTreeMap<Fingerprint, NodeId>>,
+}
+
+impl Callers {
+    fn find(&self, origin: Option<&Origin>) -> Option<Caller> {
+        let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
+        let (view, shown) = (self.cluster.view(), &certificate.fingerprint);
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(member) = known.get(shown).and_then(|id| view.members.get(id)).filter(|m| m.certificate == *shown) {
+            return Some(Caller(member.id));
+        }
+        let id = view.members.values().find(|m| m.certificate == *shown)?.id;
+        known.insert(shown.clone(), id);
+        Some(Caller(id))
+    }
 }
