@@ -110,14 +110,14 @@ fn tiny_guests_run_on_kvm_here_and_in_a_vm() {
     let suites = std::env::current_exe().unwrap();
     if facility::microvms().is_none() {
         let output = host::run(&[&suites.to_string_lossy(), "--ignored", "deep::monitor::"]).unwrap();
-        assert!(output.contains("3 passed"), "{output}");
+        assert!(output.contains("4 passed"), "{output}");
     }
     let files = &[suites, programs().join("basalt-vmm"), test_program("basalt_vmm").unwrap()];
     let command = "BASALT_BIN_DIR=/job /job/suites-* --ignored --nocapture deep::monitor:: &&
         /job/basalt_vmm-* --nocapture kvm::registers::";
     let output =
         vm::run(&Job { name: "monitor", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
-    assert!(output.contains("3 passed") && output.contains("1 passed") && !output.contains("skipped: "), "{output}");
+    assert!(output.contains("4 passed") && output.contains("1 passed") && !output.contains("skipped: "), "{output}");
 }
 
 /// MicroVMs with Linux, with the stock clients: see the script.
@@ -134,6 +134,14 @@ fn microvms_run_and_fork_in_a_vm() {
 fn microvms_migrate_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     microvms("microvms-moves", "cluster join move faults").unwrap();
+}
+
+/// The same with a guest that must be throttled.
+#[test]
+#[ignore = "make deep"]
+fn microvms_are_throttled_in_a_vm() {
+    require!(facility::emulation().or_else(facility::machines));
+    microvms("microvms-throttle", "cluster join throttle").unwrap();
 }
 
 /// The same with agents that are killed at their work.

@@ -17,8 +17,8 @@ use crate::machine::Machine;
 use crate::memory::file::TooLarge;
 use crate::protocol::{Cause, Failure, MAX_LINE, Request};
 
-/// One may send memory and one may wait for a disk, while the third reports the status.
-const THREADS: usize = 3;
+/// One may send memory, one stall the guest and one wait for a disk, while the fourth reports the status.
+const THREADS: usize = 4;
 /// How long a client may take to send its request, and to read the answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -84,6 +84,7 @@ fn answer(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<
         Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
         Request::Save { limit } => machine.save(&File::from(file()?), limit)?,
         Request::Track { name } => machine.disk(&name)?.track()?,
+        Request::Stall { milliseconds } => machine.stall(Duration::from_millis(milliseconds.into())),
         Request::PauseToSend => machine.pause_to_send()?,
         Request::SendRest => machine.send_rest(&file()?.into())?,
         Request::Stay => machine.stay()?,

@@ -125,6 +125,10 @@ pub enum Request {
     SendMemory {
         all: bool,
     },
+    /// Halts the processors of that guest for this time, at most a second. Repeating it throttles the guest.
+    Stall {
+        milliseconds: u16,
+    },
     /// Pauses a guest whose memory is being sent.
     PauseToSend,
     /// Sends the rest of that guest to the socket, and waits until it has arrived.

@@ -213,6 +213,24 @@ move() {
     done
 }
 
+throttle() {
+    step "a guest that dirties memory faster than the link carries it is throttled"
+    local boot
+    boot=$(boot_id v1)
+    count
+    inside v1 'mkdir /m && mount -t tmpfs m /m && cd /m && for n in 1 2 3 4 5 6 7 8; do cat /root/data; done >whole &&
+        setsid sh -c "until [ -e end ]; do dd if=whole of=copy bs=1M conv=notrunc; done; cmp whole copy && touch same" \
+        </dev/null >/dev/null 2>&1 &'
+    soon inside v1 '[ -s /m/copy ]'
+    tc -n m1 qdisc add dev uplink root tbf rate 16mbit burst 64k latency 100ms
+    incus move v1 --target m2
+    tc -n m1 qdisc del dev uplink root
+    grep "throttling the guest" m1.log
+    inside v1 'touch /m/end'
+    soon inside v1 '[ -e /m/same ]'
+    has_lost_nothing "$boot"
+}
+
 crashes() {
     step "the agent is killed while it saves the memory"
     local boot pid

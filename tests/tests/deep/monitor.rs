@@ -2,6 +2,7 @@
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 use basalt_tests::monitor::{IDLE, Monitor};
 use basalt_tests::{facility, require};
@@ -81,5 +82,33 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
         } else {
             goes_on(&source, &target).unwrap()
         }
+    }
+}
+
+#[test]
+#[ignore = "needs KVM: make deep"]
+fn a_stall_halts_a_guest_for_its_time_and_ends_no_pause() {
+    require!(facility::microvms());
+    let (source, (near, mut far)) = (Monitor::boot(COUNTER).unwrap(), UnixStream::pair().unwrap());
+    std::thread::spawn(move || std::io::copy(&mut far, &mut std::io::sink()));
+    source.ask::<Round>(&Request::SendMemory { all: true }, Some(near.as_fd())).unwrap();
+    let stall = || source.notify(&Request::Stall { milliseconds: 1000 }, None).unwrap();
+    let is_halted = || {
+        let before = source.printed(1).unwrap().len();
+        std::thread::sleep(Duration::from_millis(300));
+        source.printed(1).unwrap().len() == before
+    };
+    assert!(!is_halted());
+    for pauses in [false, true] {
+        std::thread::scope(|scope| {
+            let stalled = scope.spawn(stall);
+            while !is_halted() {
+                assert!(!stalled.is_finished(), "the guest ran all the time");
+            }
+            if pauses {
+                source.notify(&Request::PauseToSend, None).unwrap();
+            }
+        });
+        assert_eq!(is_halted(), pauses);
     }
 }

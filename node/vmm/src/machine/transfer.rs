@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ use crate::protocol::{Round, Stage};
 
 /// The first byte of a state. Fields with a default can be added without changing it.
 const FORMAT: u8 = 1;
+const MAX_STALL: Duration = Duration::from_secs(1);
 
 /// Everything but the memory, in MessagePack with the names of the fields.
 #[derive(Serialize, Deserialize)]
@@ -102,6 +104,22 @@ impl Machine {
         let unsent = life.unsent.as_mut().context("the move has ended")?;
         unsent.add(&self.vm.take_changes()?);
         Ok(Round { sent, left: unsent.bytes() })
+    }
+
+    /// The lock is not held meanwhile: rounds continue, and the guest may be paused or resumed.
+    pub(crate) fn stall(&self, time: Duration) {
+        {
+            let life = lock(&self.life);
+            if life.unsent.is_none() {
+                return;
+            }
+            self.vm.vcpus.halt();
+        }
+        std::thread::sleep(time.min(MAX_STALL));
+        let _life = lock(&self.life);
+        if self.stage() == Stage::Running && !self.vm.vcpus.has_asked.load(SeqCst) {
+            self.vm.vcpus.run();
+        }
     }
 
     /// A request that was overtaken by the end of its move must not pause the guest.

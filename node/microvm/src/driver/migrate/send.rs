@@ -1,5 +1,6 @@
 //! The source's side.
 
+use std::convert::Infallible;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use basalt_driver::host::step;
 use basalt_driver::{Error, Sending};
 use basalt_runtime::Task;
 use basalt_vmm::protocol::{Request, Round};
+use tokio::sync::watch;
 
 use super::DiskLine;
 use super::disk::Sender;
@@ -20,26 +22,44 @@ const SHORT: Duration = Duration::from_millis(10);
 /// The most rounds, and the most in which the rest gets no smaller.
 const MAX_ROUNDS: u32 = 30;
 const MAX_IN_VAIN: u32 = 3;
+/// The pause beyond which a guest is throttled, unless its user has chosen one.
+const PAUSE: Duration = Duration::from_millis(300);
+/// A throttled guest runs for `RUN`, and is then halted for one of these times in milliseconds: 50 % to 99 % of its time.
+const RUN: Duration = Duration::from_millis(5);
+const STALLS: [u16; 5] = [5, 15, 45, 145, 495];
 
 /// How far the memory is.
 #[derive(Debug, Default)]
 struct Progress {
     rounds: u32,
     in_vain: u32,
+    /// How many of the [`STALLS`] were begun.
+    steps: usize,
     /// Bytes, and how long they took.
     sent: u64,
     took: Duration,
 }
 
 impl Progress {
-    /// Counts a round. Returns how long the rest will take, unless another round is worth it.
-    fn add(&mut self, round: Round, took: Duration) -> Option<Duration> {
+    /// Counts a round. Returns how long the rest will take, unless another round is worth it. A guest whose rest would take
+    /// longer than `pause`, and is not halved by a round, is throttled a step further.
+    fn add(&mut self, round: Round, took: Duration, pause: Duration) -> Option<Duration> {
         self.rounds += 1;
-        self.in_vain += u32::from(round.left >= round.sent / 10 * 9);
         (self.sent, self.took) = (self.sent.saturating_add(round.sent), self.took + took);
         let rest = self.took.as_secs_f64() * round.left as f64 / self.sent.max(1) as f64;
         let rest = Duration::try_from_secs_f64(rest).unwrap_or(Duration::MAX);
-        (rest <= SHORT || self.rounds >= MAX_ROUNDS || self.in_vain >= MAX_IN_VAIN).then_some(rest)
+        if rest > pause && round.left > round.sent / 2 && self.steps < STALLS.len() {
+            self.steps += 1;
+        } else {
+            self.in_vain += u32::from(round.left >= round.sent / 10 * 9);
+        }
+        let is_enough = if self.steps > 0 { pause.max(SHORT) } else { SHORT };
+        (rest <= is_enough || self.rounds >= MAX_ROUNDS || self.in_vain >= MAX_IN_VAIN).then_some(rest)
+    }
+
+    /// For how many milliseconds the guest is halted at a time, if it is throttled.
+    fn stall(&self) -> Option<u16> {
+        Some(STALLS[self.steps.checked_sub(1)?])
     }
 }
 
@@ -64,6 +84,37 @@ impl Outgoing {
         let disks = disks.into_iter().map(|disk| Sender::new(monitor.clone(), disk)).collect();
         Outgoing { monitor, memory, disks, allowed }
     }
+
+    /// Sends memory until another round is not worth it. Returns how long the rest will take.
+    async fn send_rounds(
+        &self,
+        report: &(dyn Fn(u64, u64) + Sync),
+        stall: &watch::Sender<Option<u16>>,
+    ) -> Result<Duration, Error> {
+        let mut progress = Progress::default();
+        loop {
+            let (begun, request) = (Instant::now(), Request::SendMemory { all: progress.rounds == 0 });
+            let round = self.monitor.ask_with(SEND, request, Some(self.memory.0.as_fd())).await?;
+            if let Some(rest) = progress.add(round, begun.elapsed(), self.allowed.unwrap_or(PAUSE)) {
+                return Ok(rest);
+            }
+            if stall.send_replace(progress.stall()) != progress.stall() {
+                tracing::info!(instance = %self.monitor.id, step = progress.steps, "throttling the guest for its migration");
+            }
+            report(progress.sent, round.left);
+        }
+    }
+
+    /// Throttles the guest until this is dropped. The monitor keeps nothing of it, so a killed agent leaves no slow guest.
+    async fn throttle(&self, mut stall: watch::Receiver<Option<u16>>) -> Infallible {
+        // A monitor of an earlier release refuses the request: its guest is not throttled.
+        while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall)
+            && self.monitor.notify(SEND, Request::Stall { milliseconds }).await.is_ok()
+        {
+            tokio::time::sleep(RUN).await;
+        }
+        std::future::pending().await
+    }
 }
 
 #[async_trait]
@@ -81,14 +132,10 @@ impl Sending for Outgoing {
     }
 
     async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
-        let mut progress = Progress::default();
-        let rest = loop {
-            let (begun, request) = (Instant::now(), Request::SendMemory { all: progress.rounds == 0 });
-            let round = self.monitor.ask_with(SEND, request, Some(self.memory.0.as_fd())).await?;
-            if let Some(rest) = progress.add(round, begun.elapsed()) {
-                break rest;
-            }
-            report(progress.sent, round.left);
+        let (stall, stalls) = watch::channel(None);
+        let rest = tokio::select! {
+            rest = self.send_rounds(report, &stall) => rest?,
+            never = self.throttle(stalls) => match never {},
         };
         if let Some(allowed) = self.allowed.filter(|allowed| rest > SHORT.max(*allowed)) {
             return Err(Error::Unsupported(format!(
@@ -110,14 +157,18 @@ impl Sending for Outgoing {
 mod tests {
     use super::*;
 
-    /// Sends 1000 MB at 1000 MB/s, while the guest changes this share of what each round has sent. Returns the number of rounds,
-    /// and the milliseconds of the rest.
-    fn rounds(share: f64) -> (u32, u128) {
-        let (mut progress, mut sent) = (Progress::default(), 1_000_000_000);
+    /// Sends 1000 MB at 1000 MB/s, while the guest at full speed changes this share of what each round has sent. Returns the
+    /// number of rounds, the milliseconds of the rest, and the last stall.
+    fn rounds(share: f64, pause: Duration) -> (u32, u128, Option<u16>) {
+        const ALL: u64 = 1_000_000_000;
+        let (mut progress, mut sent) = (Progress::default(), ALL);
         loop {
-            let left = (sent as f64 * share) as u64;
-            match progress.add(Round { sent, left }, Duration::from_nanos(sent)) {
-                Some(rest) => return (progress.rounds, (rest + Duration::from_micros(500)).as_millis()),
+            let speed = RUN.div_duration_f64(RUN + Duration::from_millis(progress.stall().unwrap_or(0).into()));
+            let left = ALL.min((sent as f64 * share * speed) as u64);
+            match progress.add(Round { sent, left }, Duration::from_nanos(sent), pause) {
+                Some(rest) => {
+                    return (progress.rounds, (rest + Duration::from_micros(500)).as_millis(), progress.stall());
+                }
                 None => sent = left,
             }
         }
@@ -125,7 +176,15 @@ mod tests {
 
     #[test]
     fn rounds_end_when_little_is_left_or_they_gain_nothing() {
-        assert_eq!([rounds(0.0), rounds(0.2), rounds(1.0)], [(1, 0), (3, 8), (MAX_IN_VAIN, 1000)]);
+        let rounds = |share| rounds(share, Duration::from_secs(2));
+        assert_eq!([rounds(0.0), rounds(0.2), rounds(1.0)], [(1, 0, None), (3, 8, None), (MAX_IN_VAIN, 1000, None)]);
         assert_eq!(rounds(0.89).0, MAX_ROUNDS);
+    }
+
+    #[test]
+    fn a_guest_is_throttled_as_far_as_its_pause_needs() {
+        assert_eq!([rounds(0.2, PAUSE), rounds(0.8, PAUSE)], [(3, 8, None), (3, 128, Some(5))]);
+        assert_eq!(rounds(20.0, PAUSE), (6, 133, Some(495)));
+        assert_eq!(rounds(1000.0, PAUSE), (8, 1000, Some(495)), "even that may not be enough");
     }
 }
