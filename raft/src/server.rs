@@ -243,6 +243,10 @@ impl Raft for Service {
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Replies<FollowReply>>, Status> {
         let (certificate, asked) = (certificate(&request).cloned(), request.into_inner());
         let (core, service) = (self.admit(certificate.as_ref(), asked.from)?, Service(Arc::clone(&self.0)));
+        if !self.0.current().members.contains_key(&NodeId(asked.from)) {
+            // Any certificate of the CA can claim an id that was never assigned, and the log has the cluster's secrets.
+            return Err(Status::failed_precondition(format!("member {} is not known here", asked.from)));
+        }
         let admit = move || service.admit(certificate.as_ref(), asked.from).map(drop);
         Ok(Response::new(Box::pin(relay::entries(core, asked, admit))))
     }

@@ -312,7 +312,7 @@ async fn foreign_and_mismatched_certificates_are_refused() {
     let service = victim.cluster.service();
     let foreign = pki::fingerprint(&fake.cluster.identity().unwrap().certificate).unwrap();
     for extension in [None, Some(PeerCertificate(foreign))] {
-        let status = call_append(service.clone(), 1, extension).await;
+        let status = call(service.clone(), "Append", 1, extension).await;
         assert!(["7", "16"].contains(&status.as_str()), "{status}");
     }
 }

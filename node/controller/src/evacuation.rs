@@ -19,6 +19,8 @@ use crate::{Controller, Wake};
 
 /// Pause after a refusal: the obstacle, such as a snapshot being taken, usually clears within moments.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Shortest time between two passes while nothing is evacuated.
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Moves instances off members and back.
 #[derive(Debug)]
@@ -32,7 +34,11 @@ pub struct Evacuations {
 #[async_trait]
 impl Controller for Evacuations {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if busy(view) && knows(&self.heartbeats, view) {
+        if !busy(view) {
+            // That check reads all members, which is too much for each commit of a large cluster.
+            return Wake::on_change(Duration::from_secs(2)).pausing(IDLE_PAUSE);
+        }
+        if knows(&self.heartbeats, view) {
             let now = self.clock.now();
             let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
             let outcomes = join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;

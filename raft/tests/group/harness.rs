@@ -55,12 +55,12 @@ pub async fn open_with(
 }
 
 /// Sends a gRPC call as an HTTP request with this certificate; returns the gRPC status.
-pub async fn call_append(service: axum::Router, from: u8, certificate: Option<PeerCertificate>) -> String {
+pub async fn call(service: axum::Router, method: &str, from: u8, certificate: Option<PeerCertificate>) -> String {
     use tower::ServiceExt;
     // Field 1, `from`; the rest is empty.
     let message = [8, from];
     let body: Vec<u8> = [0, 0, 0, 0, 2].into_iter().chain(message).collect();
-    let mut request = http::Request::post("/basalt.raft.v1.Raft/Append")
+    let mut request = http::Request::post(format!("/basalt.raft.v1.Raft/{method}"))
         .version(http::Version::HTTP_2)
         .header("content-type", "application/grpc")
         .header("te", "trailers")

@@ -7,6 +7,7 @@ use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::Announcement;
 use basalt_model::member::voting::MAX_LEARNERS;
 use basalt_model::{Cluster, Command, NodeId};
+use basalt_raft::transport::PeerCertificate;
 
 use crate::group::harness::*;
 
@@ -86,6 +87,7 @@ async fn a_spare_member_gets_a_snapshot_if_it_needs_one_and_nothing_after_its_re
     receives(&spare, "relayed").await;
 
     let id = NodeId(spare.id());
+    let certificate = PeerCertificate(first.view().members.get(&id).unwrap().certificate.clone());
     while first.view().members.contains_key(&id) {
         let _ = first.propose(Command::Member(MemberCommand::Remove { id, force: true })).await;
     }
@@ -93,4 +95,7 @@ async fn a_spare_member_gets_a_snapshot_if_it_needs_one_and_nothing_after_its_re
     until("it is notified", || *spare.cluster.removed().borrow()).await;
     receives(nodes.last().unwrap(), "secret").await;
     assert!(!has(&spare.cluster, "secret"));
+    for (claimed, status) in [(id.0 as u8, "7"), (1, "7"), (100, "9")] {
+        assert_eq!(call(first.service(), "Follow", claimed, Some(certificate.clone())).await, status, "as {claimed}");
+    }
 }
