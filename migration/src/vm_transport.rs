@@ -27,10 +27,19 @@ pub struct OutgoingId {
     pub target_epoch: Epoch,
 }
 
+/// Parallel connections for the pages of the memory. The target chooses them, and tells the source with [`Line::Memory`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Channels {
+    pub count: u8,
+    pub compress: bool,
+}
+
 /// What a connection between the two engines is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
-    Memory,
+    Memory(Channels),
+    /// Level 10: one of the memory's channels.
+    Channel(u8),
     /// The root disk, unless that is shared.
     Disk,
     /// Level 9: one of the storage volumes that the VM writes to, counted in the order of their devices.
@@ -41,7 +50,10 @@ impl Line {
     /// The name in addresses.
     pub fn name(self) -> String {
         match self {
-            Line::Memory => "memory".to_owned(),
+            Line::Memory(Channels { count: 0, .. }) => "memory".to_owned(),
+            Line::Memory(Channels { count, compress: false }) => format!("memory{count}"),
+            Line::Memory(Channels { count, compress: true }) => format!("memory{count}-zstd"),
+            Line::Channel(number) => format!("channel{number}"),
             Line::Disk => "disk".to_owned(),
             Line::Volume(number) => format!("volume{number}"),
         }
@@ -49,8 +61,13 @@ impl Line {
 
     /// Returns the line with this name.
     pub fn named(name: &str) -> Option<Self> {
-        let volume = name.strip_prefix("volume").and_then(|number| number.parse().ok()).map(Line::Volume);
-        [Line::Memory, Line::Disk].into_iter().chain(volume).find(|line| line.name() == name)
+        let number: usize = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap_or(0);
+        let count = u8::try_from(number).unwrap_or(0);
+        let memory = [false, true].map(|compress| Line::Memory(Channels { count, compress }));
+        memory
+            .into_iter()
+            .chain([Line::Channel(count), Line::Disk, Line::Volume(number)])
+            .find(|line| line.name() == name)
     }
 }
 
@@ -83,4 +100,25 @@ pub trait VmTransport: Send + Sync + std::fmt::Debug {
 
     /// Connects to the source's engine.
     async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_keep_their_names() {
+        let memory = |count, compress| Line::Memory(Channels { count, compress });
+        for (name, line) in [
+            ("memory", memory(0, false)),
+            ("memory2", memory(2, false)),
+            ("memory16-zstd", memory(16, true)),
+            ("channel0", Line::Channel(0)),
+            ("disk", Line::Disk),
+            ("volume300", Line::Volume(300)),
+        ] {
+            assert_eq!((line.name().as_str(), Line::named(name)), (name, Some(line)));
+        }
+        assert_eq!(["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(Line::named), [None; 5]);
+    }
 }

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use crate::context::{Agent, Context, over};
 use crate::precopy::Copying;
 use crate::state::Connected;
-use crate::vm_transport::{Line, OutgoingId, written_volumes};
+use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 
 /// Delay between attempts to reach the cluster.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -41,12 +41,19 @@ const BREAK: Duration = Duration::from_millis(200);
 /// Attempts to resume a VM. Its engine may be busy, and nothing else would resume it.
 const ATTEMPTS: usize = 5;
 
+/// Returns the channels that the target has chosen, once it has connected the memory.
+fn channels(connected: &Connected) -> Option<Channels> {
+    connected.keys().find_map(|line| if let Line::Memory(channels) = line { Some(*channels) } else { None })
+}
+
 /// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
 fn lines(mut connected: Connected, copies_root: bool, volumes: Vec<String>) -> Option<Lines> {
-    let (memory, disk) = (connected.remove(&Line::Memory)?, connected.remove(&Line::Disk));
+    let chosen = channels(&connected)?;
+    let (memory, disk) = (connected.remove(&Line::Memory(chosen))?, connected.remove(&Line::Disk));
+    let channels = (0..chosen.count).map(|number| connected.remove(&Line::Channel(number))).collect::<Option<_>>()?;
     let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
     let volumes = volumes.into_iter().enumerate().map(line).collect::<Option<_>>()?;
-    (disk.is_some() == copies_root).then_some(Lines { memory, disk, volumes })
+    (disk.is_some() == copies_root).then_some(Lines { memory, channels, compress: chosen.compress, disk, volumes })
 }
 
 /// Finds a VM of this member that is being moved while it runs.
@@ -103,7 +110,8 @@ pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, strea
         let volumes = found.map(|(instance, moving)| written_volumes(&view, &instance, &moving)).unwrap_or_default();
         let connected = waiting.entry(migration_id).or_default();
         connected.insert(line, stream);
-        if connected.len() < 1 + usize::from(copies_root) + volumes.len() {
+        let for_memory = 1 + usize::from(channels(connected).unwrap_or_default().count);
+        if channels(connected).is_none() || connected.len() < for_memory + usize::from(copies_root) + volumes.len() {
             return;
         }
         waiting.remove(&migration_id).and_then(|connected| lines(connected, copies_root, volumes))

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use basalt_driver::{Error, InstanceDriver, Lines, Migratable};
 use basalt_model::instance::{Instance, Move, Placement, Spec};
+use basalt_model::keys::cluster::{MIGRATION_CHANNELS, TRANSFER_COMPRESSION};
 use basalt_model::keys::instance::VM_ENGINE;
+use basalt_model::level::LEVEL_10;
 use basalt_model::{InstanceId, NodeId};
 use basalt_step::StepError;
 
 use crate::context::{Agent, Context};
-use crate::vm_transport::{Line, OutgoingId, written_volumes};
+use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 
 /// How often to check that the source is still present.
 const POLL: Duration = Duration::from_secs(5);
@@ -101,9 +103,18 @@ pub(super) async fn take_over(
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
-    let memory = open(Line::Memory).await.map_err(gone)?;
+    let count = MIGRATION_CHANNELS.of(&view.config);
+    let channels = if view.feature_level >= LEVEL_10 && count > 0 && engine.has_channels(&description).await {
+        Channels { count, compress: TRANSFER_COMPRESSION.of(&view.config) }
+    } else {
+        Channels::default()
+    };
+    let memory = open(Line::Memory(channels)).await.map_err(gone)?;
     let disk = if view.shares_root(instance, moving) { None } else { Some(open(Line::Disk).await.map_err(gone)?) };
-    let mut lines = Lines { memory, disk, volumes: Vec::new() };
+    let mut lines = Lines { memory, channels: Vec::new(), compress: channels.compress, disk, volumes: Vec::new() };
+    for number in 0..channels.count {
+        lines.channels.push(open(Line::Channel(number)).await.map_err(gone)?);
+    }
     for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
         lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
     }

@@ -31,6 +31,10 @@ use crate::{ByteStream, Disk, Error, GuestSpec};
 pub struct Lines {
     /// Transfers the memory.
     pub memory: Box<dyn ByteStream>,
+    /// Transfer its pages in parallel, if the engine [has channels](Migratable::has_channels).
+    pub channels: Vec<Box<dyn ByteStream>>,
+    /// Whether the pages on the channels are compressed.
+    pub compress: bool,
     /// Transfers the changes to the root disk since it was copied. `None` if both hosts have the same disk.
     pub disk: Option<Box<dyn ByteStream>>,
     /// The same for each other disk that the guest writes to, with its device name. Source and target use the same
@@ -47,6 +51,11 @@ impl Debug for Lines {
 /// Moves running guests.
 #[async_trait]
 pub trait Migratable: Send + Sync {
+    /// Whether this host can receive the described guest over [`Lines::channels`].
+    async fn has_channels(&self, _description: &str) -> bool {
+        false
+    }
+
     /// Returns the hardware that a guest keeps across starts, from its engine's files in `state`. `None` if it keeps
     /// none, because it will get new hardware for this `hardware.version`.
     async fn hardware(&self, _state: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {

@@ -67,7 +67,7 @@ impl Node {
 
 /// Connects a VM's target member to its source.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
-    for line in [Line::Memory, Line::Disk] {
+    for line in [Line::Memory(Default::default()), Line::Disk] {
         vm::depart(
             agent.for_migration(),
             OutgoingId { id, target_epoch: THERE },

@@ -1,7 +1,11 @@
 //! Virtual machines that are moved while they run.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
+use basalt_tests::census;
 use basalt_tests::migration::{BOOT, SMALL, import_busybox, launch_vm, owner, relocate, wait_for_agent};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, require, vms, wait};
@@ -79,14 +83,39 @@ fn still_connected(member: &Node) -> Result<()> {
 fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     member.basalt(&["launch", "busybox", "c", "--target", &member.name])?;
     let (api, path) = (bed.nodes[0].api().timeout(BOOT), format!("/1.0/cluster/members/{}/state", member.name));
-    for (action, is_there) in [("evacuate", false), ("restore", true)] {
+    for (action, is_there, channels) in [("evacuate", false, 3), ("restore", true, 0)] {
+        let channels_key = format!("cluster.migration_channels={channels}");
+        member.basalt(&["config", "set", &channels_key, "cluster.transfer_compression=true"])?;
         api.run("POST", &path, &json!({"action": action}))?;
+        let used = multifd(bed.node(&owner(&api, "v1")?)?)?;
+        ensure!(used == (channels > 0).then(|| (channels, "zstd".to_owned())), "{action} has used {used:?}");
         for name in ["c", "v1"] {
             let found = (owner(&api, name)? == member.name, api.status(name)?);
             ensure!(found == (is_there, "Running".to_owned()), "{name} after {action}: {found:?}");
         }
     }
+    member.basalt(&["config", "unset", "cluster.migration_channels"])?;
+    member.basalt(&["config", "unset", "cluster.transfer_compression"])?;
     member.basalt(&["delete", "--force", "c"]).map(drop)
+}
+
+/// Asks the QEMU of `v1` with how many channels and which compression it has received the VM; `None` without multifd.
+fn multifd(node: &Node) -> Result<Option<(u64, String)>> {
+    let mut sockets = census::guests(node).into_keys().map(|id| node.dir.join("qemu").join(id).join("qmp.sock"));
+    let socket = UnixStream::connect(sockets.find(|socket| socket.exists()).context("a running VM")?)?;
+    let mut lines = BufReader::new(&socket).lines();
+    lines.next();
+    let mut ask = |command: &str| {
+        writeln!(&socket, "{}", json!({ "execute": command }))?;
+        let mut messages = lines.by_ref().map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
+        let answer = messages.find(|message| message["event"].is_null()).context("QEMU's answer")?;
+        anyhow::Ok(answer["return"].clone())
+    };
+    ask("qmp_capabilities")?;
+    let (capabilities, parameters) = (ask("query-migrate-capabilities")?, ask("query-migrate-parameters")?);
+    let is_on = capabilities.as_array().context("a list")?.contains(&json!({"capability": "multifd", "state": true}));
+    let compression = parameters["multifd-compression"].as_str().map(str::to_owned);
+    Ok(parameters["multifd-channels"].as_u64().zip(compression).filter(|_| is_on))
 }
 
 /// Moves the VM, and checks that the progress of its memory is shown. Returns the operation.
@@ -124,6 +153,7 @@ fn a_vm_keeps_its_memory() {
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
+    assert_eq!(multifd(second).unwrap(), Some((2, "none".into())));
     // Without retries: both commands wait for the guest's agent.
     let after = std::thread::scope(|scope| {
         scope.spawn(|| assert!(second.basalt(&["file", "pull", "v1/root/counter", "-"]).unwrap().contains(SAVED)));

@@ -8,9 +8,10 @@
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
 //! ```
-//! Each other disk that the VM writes to has a bitmap and a line of its own.
+//! Each other disk that the VM writes to has a bitmap and a line of its own. The memory may have several: see `multifd`.
 
 mod changes;
+mod multifd;
 mod nbd;
 mod obstacles;
 mod receive;
@@ -45,6 +46,7 @@ use crate::qmp::{
     QueryStatus, RunState,
 };
 use crate::vsock::{self, Vsock};
+use multifd::MemoryLines;
 use obstacles::{Growth, unfit};
 
 /// The bitmap of what has changed on a disk since it was copied.
@@ -102,9 +104,10 @@ fn other_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     })
 }
 
-/// Returns the line for the memory, and those for the disks with the names of their devices, the root disk first.
-fn split(lines: Lines) -> (Box<dyn ByteStream>, Vec<DiskLine>) {
-    (lines.memory, lines.disk.map(|line| (ROOT.to_owned(), line)).into_iter().chain(lines.volumes).collect())
+/// Returns the lines for the memory, and those for the disks with the names of their devices, the root disk first.
+fn split(lines: Lines) -> (MemoryLines, Vec<DiskLine>) {
+    let memory = MemoryLines { main: lines.memory, channels: lines.channels, compress: lines.compress };
+    (memory, lines.disk.map(|line| (ROOT.to_owned(), line)).into_iter().chain(lines.volumes).collect())
 }
 
 /// Copies bytes in both directions until both ends are closed.
@@ -246,6 +249,13 @@ fn parse<T: DeserializeOwned>(description: &str) -> Result<T, Error> {
 
 #[async_trait]
 impl Migratable for QemuDriver {
+    async fn has_channels(&self, description: &str) -> bool {
+        let (Ok(there), Ok(Version(here, ..))) = (parse::<Description>(description), self.version().await) else {
+            return false;
+        };
+        there.qemu.0.min(here) >= multifd::MIN_VERSION
+    }
+
     async fn describe(&self, id: InstanceId) -> Result<String, Error> {
         let description = self.describe_guest(id, "it cannot be live-migrated").await?;
         serde_json::to_string(&description).map_err(|error| Error::Host(error.to_string()))

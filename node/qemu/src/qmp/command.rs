@@ -110,9 +110,9 @@ commands! {
     MigrateSetCapabilities { capabilities: Value } = "migrate-set-capabilities" -> Done;
     MigrateSetParameters { #[serde(flatten)] parameters: Value } = "migrate-set-parameters" -> Done;
     /// Begins to send the VM's memory.
-    Migrate { uri: &'static str } = "migrate" -> Done;
+    Migrate { uri: String } = "migrate" -> Done;
     /// Begins to receive the memory of a VM.
-    MigrateIncoming { uri: &'static str } = "migrate-incoming" -> Done;
+    MigrateIncoming { uri: String } = "migrate-incoming" -> Done;
     /// Sends the rest of a VM that was paused for that.
     MigrateContinue { state: &'static str } = "migrate-continue" -> Done;
     MigrateCancel {} = "migrate_cancel" -> Done;

@@ -44,11 +44,14 @@ table! {
         "How long a join token is valid.", live;
     MAX_VOTERS: Key<usize> = "cluster.max_voters", number_of(&["3", "5"]), "3",
         "Number of voting members in the Raft group.", live;
+    MIGRATION_CHANNELS: Key<u8> = "cluster.migration_channels", number(0, 16), "2",
+        "Parallel connections for the memory in a live migration with QEMU (multifd); 0 turns multifd off.", live,
+        since(LEVEL_10);
     OFFLINE_THRESHOLD: Key<u64> = "cluster.offline_threshold", number(5, 3600), "20",
         "Seconds without a response after which a member is considered offline.", live;
     TRANSFER_COMPRESSION: Key<bool> = "cluster.transfer_compression", BOOL, "false",
-        "Whether copies, moves and standby copies are compressed with zstd between members. For slow links.", live,
-        since(LEVEL_9);
+        "Whether copies, moves, standby copies and the memory of VMs are compressed with zstd between members. For slow \
+         links.", live, since(LEVEL_9);
     CORE_HTTPS_TRUSTED_PROXY: OptionalKey<Vec<IpAddr>> = "core.https_trusted_proxy", ADDRESSES, "none",
         "Load balancers in front of the API whose PROXY protocol headers are trusted.", live, since(LEVEL_9);
     CORE_METRICS_AUTHENTICATION: Key<bool> = "core.metrics_authentication", BOOL, "true",

@@ -1,5 +1,5 @@
-//! Live migrations of a VM between two nodes, and of a copy of it between two bare QEMUs with TLS. Both use one connection,
-//! and QEMU's trace gives the times. The VM that is not measured is paused.
+//! Live migrations of a VM between two nodes, and of a copy of it between two bare QEMUs with TLS. Both use multifd with
+//! two channels, and QEMU's trace gives the times. The VM that is not measured is paused.
 
 use std::fs::File;
 use std::io::Read;
@@ -19,10 +19,13 @@ use crate::{Report, Sample, Target, repeats};
 const NAME: &str = "v1";
 const ROUNDS: usize = repeats(4);
 const TRACE: &str = "raw.qemu=-msg timestamp=on -trace runstate_set -trace migrate_set_state";
-/// Fills 512 MiB of the guest's memory with pages that cannot be compressed, and notes their checksum.
+/// Limits a node's link to 100 Mbit/s.
+const SLOW: &str = "tc qdisc add dev eth0 root tbf rate 100mbit burst 256k latency 50ms";
+/// Fills 512 MiB of the guest's memory with random pages, and notes their checksum.
 const FILL: &str = "mkdir /m && mount -t tmpfs -o size=600m m /m && cd /m && head -c 4194304 /dev/urandom >r && \
                     for i in $(seq 128); do cat r; done >full && md5sum r >sum";
-const CHECK: &str = "tail -c 4194304 full >r && md5sum -c sum";
+/// Also checks that the writer has run, and still does.
+const CHECK: &str = "rm w && sleep 3 && [ -s w ] && tail -c 4194304 full >r && md5sum -c sum";
 /// Each load: its name, the command that starts it, and the downtime limit of bare QEMU in milliseconds.
 const LOADS: [(&str, &str, u64); 2] = [
     ("idle", "true", 30),
@@ -47,10 +50,12 @@ pub fn measure(report: &mut Report) -> Result<()> {
     api.act(NAME, "stop", true)?;
     host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;
     api.act(NAME, "start", false)?;
-    let (mut theirs, mut ours) = (Twin::start(&bed, &first, &volume)?, Moves::default());
-    for directory in [&first.directory, &theirs.directory()] {
-        Console::after_boot(directory)?.run(FILL)?;
-    }
+    let mut ours = Moves::default();
+    Console::after_boot(&first.directory)?;
+    compress(report, &bed, &mut ours)?;
+    let mut theirs = Twin::start(&bed, &first, &volume)?;
+    Console::open(&Original::of(ours.node(&bed))?.directory)?.run(FILL)?;
+    Console::after_boot(&theirs.directory())?.run(FILL)?;
     for (load, command, limit) in LOADS {
         for directory in [Original::of(ours.node(&bed))?.directory, theirs.directory()] {
             Console::open(&directory)?.run(command)?;
@@ -71,6 +76,25 @@ pub fn measure(report: &mut Report) -> Result<()> {
     [Original::of(ours.node(&bed))?.directory, theirs.directory()]
         .iter()
         .try_for_each(|at| Console::open(at)?.run(CHECK))
+}
+
+/// Migrates the VM as it has booted over a slow link, with and without compression.
+fn compress(report: &mut Report, bed: &Testbed, ours: &mut Moves) -> Result<()> {
+    let on_nodes = |command: &str| {
+        let run =
+            |node: &Node| host::run(&["nsenter", &format!("--net=/run/netns/{}", node.netns), "sh", "-c", command]);
+        bed.nodes.iter().try_for_each(|node| run(node).map(drop))
+    };
+    on_nodes(SLOW)?;
+    let mut rates = Vec::new();
+    for is_on in [true, false] {
+        bed.nodes[0].basalt(&["config", "set", &format!("cluster.transfer_compression={is_on}")])?;
+        ours.migrate(bed)?;
+        rates.push(std::mem::take(&mut ours.times).rates);
+    }
+    let figure = "booted VM, memory transfer at 100 Mbit/s, compressed";
+    report.ratio((figure, "MiB/s"), &rates[0], ("uncompressed", &rates[1]), None);
+    on_nodes("tc qdisc del dev eth0 root")
 }
 
 fn compare(report: &mut Report, load: &str, [ours, theirs]: [Times; 2]) {
@@ -167,6 +191,9 @@ impl<'a> Twin<'a> {
         let (line, node) = (self.lines[next].clone().with(&["-incoming", "defer"]), &self.bed.nodes[next]);
         let (mut target, uri) = (line.start(node)?, format!("tcp:{}:{}", node.address, 4400 + self.moves.count));
         target.run("migrate-set-parameters", json!({"tls-creds": "server"}))?;
+        let multifd = json!({"capabilities": [{"capability": "multifd", "state": true}]});
+        target.run("migrate-set-capabilities", multifd.clone())?;
+        self.vm.run("migrate-set-capabilities", multifd)?;
         target.run("migrate-incoming", json!({"uri": uri}))?;
         let converge = json!({"capabilities": [{"capability": "auto-converge", "state": true}]});
         self.vm.run("migrate-set-capabilities", converge)?;

@@ -17,9 +17,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, nbd, pair, pump, split, went_on};
+use super::multifd::Endpoint;
+use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, nbd, split, went_on};
 use crate::driver::{QemuDriver, qmp_error};
-use crate::hardware::{Device, Devices, Drive, Interface, guest_name};
+use crate::hardware::{Device, Devices, Drive, Interface, guest_name, user};
 use crate::qmp::{
     BlockExportAdd, Getfd, MigrateIncoming, MigrateSetParameters, NbdServerStart, NbdServerStop, Qmp, QmpError,
     QueryMigrate, QueryStatus, RunState,
@@ -51,14 +52,14 @@ pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
     }
 }
 
-/// Has QEMU receive the memory of a VM from a socket.
-pub(super) async fn begin(qmp: &mut Qmp, memory: &File) -> Result<(), QmpError> {
+/// Has QEMU receive the memory of a VM.
+pub(super) async fn begin(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpError> {
     // The VM is announced to the switches when it runs here. QEMU's earlier announcements are lost, as the interfaces
     // are still down. With zero rounds, its NICs have no timer, and QEMU crashes when the guest resets them, as some
     // systems do before they reboot.
     qmp.run(&MigrateSetParameters { parameters: json!({ "announce-rounds": 1 }) }).await?;
-    qmp.run_with(&Getfd { fdname: "memory" }, Some(memory)).await?;
-    qmp.run(&MigrateIncoming { uri: "fd:memory" }).await.map(drop)
+    let uri = memory.prepare(qmp).await?;
+    qmp.run(&MigrateIncoming { uri }).await.map(drop)
 }
 
 impl QemuDriver {
@@ -104,8 +105,9 @@ impl QemuDriver {
             Ok(File::from(OwnedFd::from(UnixListener::bind(&path)?)))
         };
         let listener = listen().map_err(step(id, "connect its disk"))?;
-        let (theirs, ours) = pair().map_err(step(id, "connect its memory"))?;
-        let (line, disks) = split(lines);
+        let (memory, disks) = split(lines);
+        let connected = memory.incoming(self.directory(id).path(), user(id));
+        let (endpoint, memory) = connected.map_err(step(id, "connect its memory"))?;
         let devices: Vec<&String> = disks.iter().map(|(device, _)| device).collect();
         let begun = async {
             let mut qmp = self.qmp(id).await?;
@@ -116,13 +118,13 @@ impl QemuDriver {
                 let export = json!({ "type": "nbd", "id": node, "node-name": node, "name": device, "writable": true });
                 qmp.run(&BlockExportAdd { export }).await?;
             }
-            begin(&mut qmp, &theirs).await
+            begin(&mut qmp, endpoint).await
         };
         begun.await.map_err(qmp_error(id, "start receiving it"))?;
-        drop((theirs, listener));
-        let memory = pump("memory of a VM", ours, line);
+        drop(listener);
         let _disks = spawn("disks of a VM", connect_disks(path, disks));
         loop {
+            let has_ended = memory.is_finished();
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
                 Ok(Ok(None)) => {
@@ -130,6 +132,11 @@ impl QemuDriver {
                     // failed.
                     let _ = timeout(LAST_WORDS, memory.join()).await;
                     return Ok(());
+                }
+                // With multifd, QEMU cannot notice this if it was never connected.
+                Ok(Ok(Some(seen))) if has_ended && seen.status.as_deref() != Some("active") => {
+                    let detail = "the connection to the source has ended".to_owned();
+                    return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
                 }
                 // Its disk comes first, and may take long.
                 Ok(Ok(Some(seen))) if seen.status.as_deref() != Some("active") => tokio::time::sleep(POLL).await,

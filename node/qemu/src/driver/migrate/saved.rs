@@ -26,6 +26,7 @@ use basalt_vm::launch::log_tail;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::multifd::Endpoint;
 use super::{Description, receive, went_on};
 use crate::driver::recorded::Hardware;
 use crate::driver::{QemuDriver, qmp_error};
@@ -146,9 +147,8 @@ impl QemuDriver {
     pub(in crate::driver) async fn load_memory(&self, id: InstanceId, directory: PathBuf) -> Result<(), Error> {
         let (theirs, ours) = UnixStream::pair().map_err(step(id, LOAD))?;
         let theirs = File::from(OwnedFd::from(theirs));
-        let begun = async { receive::begin(&mut self.qmp(id).await?, &theirs).await };
+        let begun = async { receive::begin(&mut self.qmp(id).await?, Endpoint::Socket(theirs)).await };
         begun.await.map_err(qmp_error(id, LOAD))?;
-        drop(theirs);
         let (fed, loaded) = tokio::join!(spawn_blocking(LOAD, move || feed(&directory, ours)), self.until_loaded(id));
         let fed = fed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
         let why = match (loaded, fed) {

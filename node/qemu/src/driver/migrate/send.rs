@@ -1,7 +1,5 @@
 //! The source's side.
 
-use std::fs::File;
-use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,20 +8,20 @@ use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Error, Lines, Sending};
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, ignore_missing, spawn};
+use basalt_runtime::{Task, spawn};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
-use tokio::net::UnixListener;
 
 use super::changes::{self, Changes, Source};
+use super::multifd::{Endpoint, listen};
 use super::slowdown::Slowdown;
-use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
+use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pump, split, went_on};
 use crate::driver::layers::follow;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{REMOTE_NODE, guest_name, user};
 use crate::qmp::{
-    BlockDirtyBitmapRemove, ChardevRemove, Cont, Getfd, Migrate, MigrateCancel, MigrateContinue,
-    MigrateSetCapabilities, MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState,
+    BlockDirtyBitmapRemove, ChardevRemove, Cont, Migrate, MigrateCancel, MigrateContinue, MigrateSetCapabilities,
+    MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState,
 };
 use crate::vsock;
 
@@ -51,7 +49,7 @@ struct Outgoing {
     changes: Vec<Changes>,
     /// QEMU's end of the memory connection, until it is passed to QEMU. The target waits for the connection to close,
     /// which happens once nothing holds this.
-    memory: Mutex<Option<File>>,
+    memory: Mutex<Option<Endpoint>>,
     /// How long it may be paused for the rest of its memory, if its user has said so, in milliseconds.
     chosen: Option<u64>,
     /// End with this.
@@ -67,9 +65,10 @@ impl QemuDriver {
     ) -> Result<Box<dyn Sending>, Error> {
         self.running(id).await?;
         let devices = self.host.vm_record(id)?.devices;
-        let (line, disks) = split(lines);
-        let (memory, ours) = pair().map_err(step(id, "connect its memory"))?;
-        let (mut pumps, mut changes) = (vec![pump("memory of a VM", ours, line)], Vec::new());
+        let (memory, disks) = split(lines);
+        let connected = memory.outgoing(self.directory(id).path(), user(id));
+        let (memory, forward) = connected.map_err(step(id, "connect its memory"))?;
+        let (mut pumps, mut changes) = (vec![forward], Vec::new());
         // One after the other: each has the socket until QEMU is connected.
         for (device, line) in disks {
             let connect = "connect its disk";
@@ -102,9 +101,7 @@ impl QemuDriver {
     /// Connects the socket through which QEMU reaches the disk on the target.
     fn serve_disk(&self, id: InstanceId, mut line: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
-        ignore_missing(std::fs::remove_file(&path))?;
-        let listener = UnixListener::bind(&path)?;
-        chown(&path, Some(user(id)), None)?;
+        let listener = listen(&path, user(id))?;
         Ok(spawn("disk of a VM", async move {
             let Ok((engine, _)) = listener.accept().await else { return };
             // QEMU would connect again and again.
@@ -158,13 +155,13 @@ fn early_pause(looks: u64) -> u64 {
     (SHORT_PAUSE << looks.saturating_sub(SHORT_LOOKS).min(PAUSE.ilog2().into())).min(PAUSE)
 }
 
-/// Has QEMU send the memory of a running VM to a socket. `directory` is the runtime directory. Little is left once the VM
+/// Has QEMU send the memory of a running VM. `directory` is the runtime directory. Little is left once the VM
 /// can be paused for `pause` milliseconds. A VM that `moves` is then paused before the rest is sent.
 pub(super) async fn begin(
     qmp: &mut Qmp,
     directory: &Path,
     (moves, pause): (bool, u64),
-    memory: Option<&File>,
+    memory: Endpoint,
 ) -> Result<(), QmpError> {
     // A device that a program serves cannot be sent.
     if vsock::has_program(directory) {
@@ -180,8 +177,8 @@ pub(super) async fn begin(
     qmp.run(&MigrateSetCapabilities { capabilities: json!(capabilities) }).await?;
     let parameters = json!({ "max-bandwidth": RATE, "downtime-limit": pause });
     qmp.run(&MigrateSetParameters { parameters }).await?;
-    qmp.run_with(&Getfd { fdname: "memory" }, memory).await?;
-    qmp.run(&Migrate { uri: "fd:memory" }).await.map(drop)
+    let uri = memory.prepare(qmp).await?;
+    qmp.run(&Migrate { uri }).await.map(drop)
 }
 
 /// Ends a move of the memory.
@@ -227,8 +224,9 @@ impl Sending for Outgoing {
     async fn begin_memory(&self) -> Result<(), Error> {
         let directory = self.host.directory(self.id);
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let memory = memory.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
         let pause = self.chosen.unwrap_or(SHORT_PAUSE).min(SHORT_PAUSE);
-        let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory.as_ref()).await };
+        let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory).await };
         begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 

@@ -15,6 +15,7 @@ use basalt_runtime::spawn_blocking;
 use serde_json::json;
 
 use super::{POLL, SAVE};
+use crate::driver::migrate::multifd::Endpoint;
 use crate::driver::migrate::send::{self, LONGEST_PAUSE, PAUSE};
 use crate::driver::migrate::went_on;
 use crate::driver::{CONNECT_TIMEOUT, qmp_error};
@@ -64,7 +65,7 @@ impl Engine {
 
     /// Has QEMU send the VM to a socket, which nobody else holds after that: its end is the end of the memory.
     async fn begin(&self, socket: File) -> Result<(), QmpError> {
-        send::begin(&mut self.qmp().await?, self.directory.path(), (false, PAUSE), Some(&socket)).await
+        send::begin(&mut self.qmp().await?, self.directory.path(), (false, PAUSE), Endpoint::Socket(socket)).await
     }
 
     /// Waits until QEMU has sent everything.

@@ -1,0 +1,164 @@
+//! The connections for the memory: one, or QEMU's multifd with parallel channels for the pages.
+//!
+//! ```text
+//!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
+//! ```
+//! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main connection
+//! first.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::io::ErrorKind::{ConnectionRefused, NotFound, UnexpectedEof, WouldBlock};
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::{Path, PathBuf};
+
+use basalt_driver::ByteStream;
+use basalt_runtime::{Task, ignore_missing, spawn};
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::{SOON, pair, pump};
+use crate::qmp::{Getfd, MigrateSetCapabilities, MigrateSetParameters, Qmp, QmpError};
+
+/// Earlier major versions of QEMU have races when a migration with multifd fails, which can end or block the source.
+pub(super) const MIN_VERSION: u32 = 9;
+const NAME: &str = "memory of a VM";
+
+/// The lines for the memory.
+pub(super) struct MemoryLines {
+    pub(super) main: Box<dyn ByteStream>,
+    pub(super) channels: Vec<Box<dyn ByteStream>>,
+    pub(super) compress: bool,
+}
+
+/// QEMU's end of these.
+#[derive(Debug)]
+pub(super) enum Endpoint {
+    Socket(File),
+    Multifd { path: PathBuf, channels: usize, compress: bool },
+}
+
+impl Endpoint {
+    /// Prepares QEMU, and returns the URI for its migration.
+    pub(super) async fn prepare(self, qmp: &mut Qmp) -> Result<String, QmpError> {
+        // It stays on after an earlier migration otherwise.
+        let capabilities = json!([{ "capability": "multifd", "state": matches!(self, Endpoint::Multifd { .. }) }]);
+        qmp.run(&MigrateSetCapabilities { capabilities }).await?;
+        match self {
+            Endpoint::Socket(socket) => {
+                qmp.run_with(&Getfd { fdname: "memory" }, Some(&socket)).await?;
+                Ok("fd:memory".to_owned())
+            }
+            Endpoint::Multifd { path, channels, compress } => {
+                let compression = if compress { "zstd" } else { "none" };
+                let parameters = json!({ "multifd-channels": channels, "multifd-compression": compression });
+                qmp.run(&MigrateSetParameters { parameters }).await?;
+                Ok(format!("unix:{}", path.display()))
+            }
+        }
+    }
+}
+
+impl MemoryLines {
+    /// On the source: returns where the QEMU with this runtime directory and user sends to, and the task that forwards it.
+    pub(super) fn outgoing(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
+        if self.channels.is_empty() {
+            return self.single();
+        }
+        let path = directory.join("memory.sock");
+        let listener = listen(&path, user)?;
+        let endpoint = self.multifd(&path);
+        let forward = async move {
+            let mut pumps = Vec::new();
+            for line in self.all() {
+                let Ok((engine, _)) = listener.accept().await else { return };
+                pumps.push(pump(NAME, engine, line));
+            }
+            drop(listener);
+            let _ = std::fs::remove_file(path);
+            join(pumps).await;
+        };
+        Ok((endpoint, spawn(NAME, forward)))
+    }
+
+    /// The same on the target, where QEMU listens. The task ends with the lines.
+    pub(super) fn incoming(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
+        if self.channels.is_empty() {
+            return self.single();
+        }
+        let own = directory.join("memory");
+        ignore_missing(std::fs::remove_dir_all(&own))?;
+        DirBuilder::new().mode(0o700).create(&own)?;
+        chown(&own, Some(user), None)?;
+        let path = own.join("in.sock");
+        let endpoint = self.multifd(&path);
+        let forward = async move {
+            let connected = connect(&path, self.all()).await;
+            let _ = std::fs::remove_dir_all(own);
+            match connected {
+                Ok(pairs) => join(pairs.into_iter().map(|(engine, line)| pump(NAME, engine, line)).collect()).await,
+                Err(error) => tracing::warn!(%error, "cannot connect the memory of an incoming VM"),
+            }
+        };
+        Ok((endpoint, spawn(NAME, forward)))
+    }
+
+    fn single(self) -> io::Result<(Endpoint, Task<()>)> {
+        let (theirs, ours) = pair()?;
+        Ok((Endpoint::Socket(theirs), pump(NAME, ours, self.main)))
+    }
+
+    fn multifd(&self, path: &Path) -> Endpoint {
+        Endpoint::Multifd { path: path.to_owned(), channels: self.channels.len(), compress: self.compress }
+    }
+
+    fn all(self) -> impl Iterator<Item = Box<dyn ByteStream>> {
+        std::iter::once(self.main).chain(self.channels)
+    }
+}
+
+/// Listens on a socket to which QEMU, running as `user`, can connect.
+pub(super) fn listen(path: &Path, user: u32) -> io::Result<UnixListener> {
+    ignore_missing(std::fs::remove_file(path))?;
+    let listener = UnixListener::bind(path)?;
+    chown(path, Some(user), None)?;
+    Ok(listener)
+}
+
+/// Connects to QEMU once for each line, but only when all have data: QEMU's main loop, which also serves the disks, waits for
+/// the first bytes of each connection. Nothing is forwarded yet, so no data from the source has reached the process that owns
+/// the path.
+async fn connect(
+    path: &Path,
+    lines: impl Iterator<Item = Box<dyn ByteStream>>,
+) -> io::Result<Vec<(UnixStream, Box<dyn ByteStream>)>> {
+    let mut begun: Vec<Box<dyn ByteStream>> = Vec::new();
+    for line in lines {
+        let mut line = BufReader::new(line);
+        if line.fill_buf().await?.is_empty() {
+            return Err(UnexpectedEof.into());
+        }
+        begun.push(Box::new(line));
+    }
+    let mut pairs = Vec::new();
+    for line in begun {
+        let engine = loop {
+            match UnixStream::connect(path).await {
+                // QEMU does not listen yet, or has not accepted the earlier ones.
+                Err(error) if matches!(error.kind(), NotFound | ConnectionRefused | WouldBlock) => {
+                    tokio::time::sleep(SOON).await
+                }
+                connected => break connected?,
+            }
+        };
+        pairs.push((engine, line));
+    }
+    Ok(pairs)
+}
+
+async fn join(pumps: Vec<Task<()>>) {
+    for pump in pumps {
+        let _ = pump.join().await;
+    }
+}
