@@ -4,6 +4,7 @@
 
 mod light;
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -15,7 +16,8 @@ use serde_json::Value;
 
 use super::comparison::{timed, timed_list};
 use super::daemons::Daemons;
-use super::{Report, Sample, Target, in_parallel, listen, window};
+use super::window::{self, Series};
+use super::{Report, Sample, Target, in_parallel, listen};
 use light::LightMembers;
 
 const MEMBERS: usize = 1000;
@@ -37,6 +39,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let bed = Testbed::start(&Options::fake(AGENTS))?;
     let (first, others) = bed.nodes.split_first().context("no nodes")?;
     first.init()?;
+    // The default subnet is too small.
+    first.basalt(&["network", "set", "basaltbr0", "ipv4.address=172.20.0.1/16"])?;
     others[..VOTERS - 1].iter().try_for_each(|node| first.admit(node))?;
     bed.wait_online(VOTERS)?;
     window::create_instances(&first.api(), 1, None)?;
@@ -44,32 +48,42 @@ pub fn measure(report: &mut Report) -> Result<()> {
     others[VOTERS - 1..].iter().try_for_each(|node| first.admit(node))?;
     bed.wait_online(AGENTS)?;
 
-    let (mut spare, count) = (LightMembers::new(&bed)?, MEMBERS - AGENTS);
+    let (spare, count) = (LightMembers::new(&bed)?, MEMBERS - AGENTS - 1);
+    spare.join(&first.api(), count)?;
     let joins = Daemons::of([bed.leader()?]).throughput(|| {
-        (0..count).try_for_each(|_| spare.join(&first.api()))?;
+        in_parallel(4, count, |number| spare.join(&first.api(), number))?;
         is_settled(&first.api()).map(|()| count)
     })?;
-    report.note("join, one after the other", &Sample::one(joins.rate), "/s");
+    report.note("join, 4 at once", &Sample::one(joins.rate), "/s");
     report.note("join: the leader's CPU of each", &Sample::one(joins.cpu), "ms");
     let (leader, learner) = (bed.leader()?, bed.nodes.last().context("no nodes")?);
-    for (role, node) in [("the leader", leader), ("a learner", learner)] {
-        report.note(&format!("idle: CPU of {role}"), &idle(node)?, "% of a core");
-    }
+    let heartbeats = idle(leader)?;
+    report.note("idle: CPU of the leader", &heartbeats, "% of a core");
+    report.note("idle: CPU of a learner", &idle(learner)?, "% of a core");
     let check_commits = |report: &mut Report, figure: &str| {
-        report.ratio((figure, "ms"), &commits(bed.leader()?)?, ("3 members", &small), Target::AtMost(3.0));
+        println!("{figure}");
+        let large = commits(bed.leader()?)?;
+        report.ratio((figure, "/s"), &large.rate, ("3 members", &small.rate), None);
+        let figure = format!("{figure}: the leader's CPU of each");
+        report.ratio((&figure, "ms"), &large.cpu, ("3 members", &small.cpu), Target::AtMost(3.0));
+        // The members leave this host few commits, among which the idle time is divided.
+        let net = large.cpu.0.iter().zip(&large.rate.0).map(|(cpu, rate)| cpu - heartbeats.median() * 10.0 / rate);
+        report.ratio((&format!("{figure}, beyond idle"), "ms"), &net.collect(), ("3 members", &small.cpu), None);
         anyhow::Ok(())
     };
-    check_commits(report, "PATCH, 1 client: the leader's CPU of each")?;
+    check_commits(report, "PATCH, 1 client")?;
 
     println!("creating the instances");
     let api = bed.follower()?.api().timeout(LIMIT);
-    let create = |n| api.create(&format!("i{n}"), "", None, &Value::Null).map(drop);
+    let repeated = AtomicU32::new(0);
+    let create = |number| create(&api, &format!("i{number}"), &repeated);
     let filled = Daemons::of([leader]).throughput(|| in_parallel(CLIENTS, INSTANCES, create).map(|()| INSTANCES))?;
     report.note("create of 20,000 through a follower, 64 clients", &Sample::one(filled.rate), "/s");
     report.note("create of 20,000: the leader's CPU of each", &Sample::one(filled.cpu), "ms");
+    report.note("create of 20,000: requests repeated after a 503", &Sample::one(repeated.into_inner().into()), "");
     spare.catch_up(LIMIT)?;
     is_settled(&api)?;
-    check_commits(report, "PATCH among 20,000, 1 client: the leader's CPU of each")?;
+    check_commits(report, "PATCH among 20,000, 1 client")?;
     report.note("memory of the leader", &Daemons::of([bed.leader()?]).memory()?, "MB");
     report.note("first list of 20,000, recursion 2", &Sample::one(timed_list(&api, INSTANCES + 1)?), "ms");
     let listener = timed(|| listen::open(&api).map(drop))?;
@@ -77,9 +91,24 @@ pub fn measure(report: &mut Report) -> Result<()> {
     lose_leader(report, &bed, &spare)
 }
 
-/// The leader's CPU time for each commit of one client, in milliseconds.
-fn commits(leader: &Node) -> Result<Sample> {
-    (0..ROUNDS).map(|_| Ok(window::patches(&leader.api(), &Daemons::of([leader]), 1)?.throughput.cpu)).collect()
+/// Creates an instance. A commit can time out, as this host is overloaded: then it is checked, and `repeated`.
+fn create(api: &Api, name: &str, repeated: &AtomicU32) -> Result<()> {
+    match api.create(name, "", None, &Value::Null) {
+        Err(error) if format!("{error:#}").contains("503") => {
+            eprintln!("{name}: {error:#}");
+            repeated.fetch_add(1, Ordering::Relaxed);
+            wait::until("the instance exists", LIMIT, || {
+                api.status(name).map(drop).or_else(|_| api.create(name, "", None, &Value::Null).map(drop)).map(Some)
+            })
+        }
+        created => created.map(drop),
+    }
+}
+
+/// Commits of one client, with the leader's CPU time.
+fn commits(leader: &Node) -> Result<Series> {
+    let windows = (0..ROUNDS).map(|_| window::patches(&leader.api(), &Daemons::of([leader]), 1));
+    Ok(Series::of(&windows.collect::<Result<Vec<_>>>()?))
 }
 
 /// Per cent of a core that an agent uses without requests.

@@ -48,7 +48,6 @@ pub(super) struct LightMembers {
     /// Its threads are in the network namespace of the testbed's bridge.
     runtime: Runtime,
     host: Arc<Host>,
-    joined: usize,
 }
 
 /// What the members share.
@@ -70,7 +69,11 @@ impl LightMembers {
         // Another part may have installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let namespace = File::open(format!("/run/netns/{}", bed.fabric.netns()))?;
-        let enter = move || setns(&namespace, CloneFlags::CLONE_NEWNET).expect("root can enter a namespace");
+        let enter = move || {
+            setns(&namespace, CloneFlags::CLONE_NEWNET).expect("root can enter a namespace");
+            // These threads stand for a thousand hosts, and would get the CPU time of two agents' threads.
+            rustix::process::setpriority_process(None, -10).expect("root can raise its priority");
+        };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().on_thread_start(enter).build()?;
         let (address, directory) = (bed.fabric.gateway(), tempfile::tempdir_in(bed.dir())?);
         let host = runtime.block_on(runtime.spawn(async move {
@@ -81,13 +84,12 @@ impl LightMembers {
             anyhow::Ok(Arc::new(Host { address, directory, supervisor, replica, members, followers }))
         }))??;
         runtime.spawn(Arc::clone(&host).report_instances());
-        Ok(LightMembers { runtime, host, joined: 0 })
+        Ok(LightMembers { runtime, host })
     }
 
-    /// Adds a member with a token from `api`, and waits until it can take instances.
-    pub(super) fn join(&mut self, api: &Api) -> Result<()> {
-        self.joined += 1;
-        let name = format!("light{}", self.joined);
+    /// Adds a member with a token from `api`, and waits until it can take instances. The first must join alone.
+    pub(super) fn join(&self, api: &Api, number: usize) -> Result<()> {
+        let name = format!("light{number}");
         let token = api.call("POST", "/1.0/cluster/members", &json!({ "server_name": name }))?.metadata()?;
         let token = &token["metadata"];
         let text = |key: &str| token[key].as_str().with_context(|| format!("no {key} in {token}"));
@@ -122,7 +124,7 @@ impl Host {
             drivers: testing::map(&[("container", "fake")]),
             ..testing::member(NodeId(0), "light").announced
         };
-        let attempt = self.directory.path().join("joining");
+        let attempt = self.directory.path().join(ticket.name.as_str());
         let identity = join::ask(&attempt, &ticket, ticket.name.clone(), announcement.clone()).await?;
         let (me, member) = (identity.node_id, self.start(&identity, internal).await?);
         self.members.write().expect("no panic").insert(me, Arc::clone(&member));
