@@ -40,6 +40,8 @@ pub(crate) fn relays(me: u64, seen: &Metrics, state: &ClusterState) -> Vec<u64> 
     let group = seen.membership_config.membership();
     let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_heard);
     let mut relays: Vec<u64> = group.learner_ids().filter(is_healthy).chain(group.voter_ids()).collect();
+    // A member that is far behind may have heard of a leader that is not in its group.
+    relays.extend(seen.current_leader.filter(|leader| !relays.contains(leader)));
     relays.retain(|id| *id != me);
     relays.sort_by_cached_key(|id| {
         let mut hasher = DefaultHasher::new();
