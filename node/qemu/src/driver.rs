@@ -49,7 +49,7 @@ use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
 use basalt_vm::{Options, console};
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::{Notify, OnceCell, mpsc};
 
 use self::vm_record::VmRecord;
 use crate::accelerator::{self, Accelerator};
@@ -80,6 +80,8 @@ struct Host {
     /// Guests whose agents cannot be called yet.
     sought: Sought,
     calls: Calls,
+    /// Notified when the migration of any VM changes its state, or begins another round.
+    migration_events: Notify,
 }
 
 impl Host {
@@ -138,7 +140,8 @@ impl QemuDriver {
         }
         let (sender, receiver) = mpsc::channel(EVENTS);
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let host = Arc::new(Host { root, prefix, runner, layout, sought: Sought::default(), calls: Calls::default() });
+        let (sought, calls, migration_events) = Default::default();
+        let host = Arc::new(Host { root, prefix, runner, layout, sought, calls, migration_events });
         Ok(QemuDriver {
             _rotation: spawn("qemu console logs", rotate(host.root.clone())),
             listeners: Listeners::new(Arc::clone(&host), sender.clone()),

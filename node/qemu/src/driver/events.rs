@@ -6,6 +6,7 @@
 //!   RESET           the guest reboots: its agent must not take the files of this start for new ones, and the
 //!                   program that carries its vsock needs a new device. Its kernel must be asked to use all memory
 //!   DEVICE_TRAY_MOVED    the guest has ejected a CD: it must not find it again when it reboots, as after an installation
+//!   MIGRATION, MIGRATION_PASS    a live migration queries its state again
 //! ```
 //! **Failure.** A reboot that is missed costs the guest one more, if its image has files for cloud-init. Whether its
 //! vsock device still works is found out by connecting: see `contact`.
@@ -124,6 +125,7 @@ async fn receive(
                 update_share(host, id).await;
                 _care = care(host, id, Device::Dead, false);
             }
+            "MIGRATION" | "MIGRATION_PASS" => host.migration_events.notify_waiters(),
             "DEVICE_TRAY_MOVED" => empty_drives(host, id).await,
             _ => {}
         }

@@ -51,9 +51,12 @@ use obstacles::{Growth, unfit};
 
 /// The bitmap of what has changed on a disk since it was copied.
 const CHANGES: &str = "changes";
-/// How often QEMU is asked how far it is while the VM is paused, and while it runs.
+/// The shortest and the longest interval at which QEMU is polled for a step that has no event here.
 const SOON: Duration = Duration::from_millis(2);
 const POLL: Duration = Duration::from_millis(10);
+/// How often the migration is queried without an event: for its progress, and because events are lost while nobody listens.
+/// Each query takes time from QEMU's main loop, which also loads the device state.
+const PROGRESS: Duration = Duration::from_millis(100);
 /// Bytes that a connection copies at once.
 const BUFFER: usize = 256 << 10;
 /// Sent on the disk's connection once the source uses it.

@@ -43,7 +43,8 @@ impl Endpoint {
     /// Prepares QEMU, and returns the URI for its migration.
     pub(super) async fn prepare(self, qmp: &mut Qmp) -> Result<String, QmpError> {
         // It stays on after an earlier migration otherwise.
-        let capabilities = json!([{ "capability": "multifd", "state": matches!(self, Endpoint::Multifd { .. }) }]);
+        let multifd = json!({ "capability": "multifd", "state": matches!(self, Endpoint::Multifd { .. }) });
+        let capabilities = json!([multifd, { "capability": "events", "state": true }]);
         qmp.run(&MigrateSetCapabilities { capabilities }).await?;
         match self {
             Endpoint::Socket(socket) => {

@@ -18,7 +18,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::multifd::Endpoint;
-use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, nbd, split, went_on};
+use super::{DISK_SOCKET, Description, DiskLine, PROGRESS, READY, drives, nbd, split, went_on};
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Drive, Interface, guest_name, user};
 use crate::qmp::{
@@ -124,7 +124,7 @@ impl QemuDriver {
         drop(listener);
         let _disks = spawn("disks of a VM", connect_disks(path, disks));
         loop {
-            let has_ended = memory.is_finished();
+            let (event, has_ended) = (self.host.migration_events.notified(), memory.is_finished());
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
                 Ok(Ok(None)) => {
@@ -138,9 +138,7 @@ impl QemuDriver {
                     let detail = "the connection to the source has ended".to_owned();
                     return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
                 }
-                // Its disk comes first, and may take long.
-                Ok(Ok(Some(seen))) if seen.status.as_deref() != Some("active") => tokio::time::sleep(POLL).await,
-                Ok(Ok(Some(_))) => tokio::time::sleep(SOON).await,
+                Ok(Ok(Some(_))) => drop(timeout(PROGRESS, event).await),
                 Ok(Err(detail)) => return Err(Error::Step { id, doing: "receive its memory", detail, source: None }),
                 // QEMU ends if what it receives makes no sense to it.
                 Err(error) => return Err(self.lost(id, error)),

@@ -11,11 +11,12 @@ use basalt_model::InstanceId;
 use basalt_runtime::{Task, spawn};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
 
 use super::changes::{self, Changes, Source};
 use super::multifd::{Endpoint, listen};
 use super::slowdown::Slowdown;
-use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pump, split, went_on};
+use super::{CHANGES, DISK_SOCKET, PROGRESS, READY, ROOT, SOON, drives, other_drives, pump, split, went_on};
 use crate::driver::layers::follow;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{REMOTE_NODE, guest_name, user};
@@ -235,6 +236,7 @@ impl Sending for Outgoing {
         let (mut limit, mut time_limit) = (SHORT_PAUSE.min(most), TIMEOUT);
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
+            let event = self.host.migration_events.notified();
             let Some(seen) = self.progress().await? else { return Ok(()) };
             let ram = seen.ram.unwrap_or_default();
             report(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
@@ -260,7 +262,7 @@ impl Sending for Outgoing {
                 };
                 raised.await.map_err(qmp_error(self.id, "allow a longer pause"))?;
             }
-            tokio::time::sleep(POLL).await;
+            let _ = timeout(PROGRESS, event).await;
         }
     }
 
@@ -273,9 +275,10 @@ impl Sending for Outgoing {
             }
             qmp.run(&MigrateContinue { state: "pre-switchover" }).await?;
             loop {
+                let event = self.host.migration_events.notified();
                 match went_on(qmp.run(&QueryMigrate {}).await?, "completed") {
                     Ok(None) => return Ok(Ok(())),
-                    Ok(Some(_)) => tokio::time::sleep(SOON).await,
+                    Ok(Some(_)) => drop(timeout(PROGRESS, event).await),
                     Err(why) => return Ok(Err(why)),
                 }
             }
