@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{Error, Sending};
-use basalt_runtime::Task;
+use basalt_runtime::{Task, chain};
 use basalt_vmm::protocol::{Request, Round};
 use tokio::sync::watch;
 
@@ -107,10 +107,12 @@ impl Outgoing {
 
     /// Throttles the guest until this is dropped. The monitor keeps nothing of it, so a killed agent leaves no slow guest.
     async fn throttle(&self, mut stall: watch::Receiver<Option<u16>>) -> Infallible {
-        // A monitor of an earlier release refuses the request: its guest is not throttled.
-        while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall)
-            && self.monitor.notify(SEND, Request::Stall { milliseconds }).await.is_ok()
-        {
+        while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall) {
+            // A monitor of an earlier release refuses the request. The migration can still succeed, with a longer pause.
+            if let Err(error) = self.monitor.notify(SEND, Request::Stall { milliseconds }).await {
+                tracing::warn!(instance = %self.monitor.id, error = chain(&error), "cannot throttle the guest");
+                break;
+            }
             tokio::time::sleep(RUN).await;
         }
         std::future::pending().await
