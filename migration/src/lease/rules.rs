@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  member: Lease                              leader: Grants
-//!   asks, once a second --------------------> a quorum has confirmed the leader a moment ago
+//!   asks with each heartbeat ---------------> a quorum has confirmed the leader a moment ago
 //!   counts from when it asked <---- Grant --- counts from now
 //!   ends its guests before that is over       takes over once that is over
 //! ```
@@ -128,13 +128,20 @@ impl Grants {
         Some(Grant { lease_ms, length_ms, version: held.version })
     }
 
+    /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::take`].
+    pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
+        self.term.as_ref().is_some_and(|held| {
+            let former = held.since + held.former;
+            now > held.members.get(&node).map_or(former, |member| member.until.max(former)) + MARGIN
+        })
+    }
+
     /// Whether the member's last lease has ended. It gets no other one until [`Grants::allow`].
     pub fn take(&mut self, node: NodeId, now: Instant) -> bool {
-        let Some(held) = &mut self.term else { return false };
-        let former = held.since + held.former;
-        let member = held.members.entry(node).or_insert(Granted { until: former, closed: false });
-        let has_ended = now > member.until.max(former) + MARGIN;
-        member.closed |= has_ended;
+        let has_ended = self.has_ended(node, now);
+        if let Some(held) = self.term.as_mut().filter(|_| has_ended) {
+            held.members.entry(node).or_insert(Granted { until: held.since, closed: true }).closed = true;
+        }
         has_ended
     }
 

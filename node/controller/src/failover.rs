@@ -137,10 +137,11 @@ impl Failover {
 
     /// Returns the members whose instances others may take over now. They get no lease meanwhile.
     fn lost(&self, view: &StateView) -> BTreeSet<NodeId> {
-        let owners = view.instances.values().filter(|instance| is_concerned(view, instance));
-        let owners: BTreeSet<NodeId> = owners.filter_map(|instance| Some(instance.placement.owner()?.0)).collect();
-        let (mut grants, now) = (self.leases.grants(), Instant::now());
-        owners.into_iter().filter(|node| grants.take(*node, now)).collect()
+        let now = Instant::now();
+        // The leases come first: while all members have one, no instance is read.
+        let expired = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
+        let owners = expired.filter(|node| view.assigned_to(*node).any(|instance| is_concerned(view, instance)));
+        owners.filter(|node| self.leases.grants().take(*node, now)).collect()
     }
 
     /// Has others take over, and warns of the instances that stay down. Some of these are `stranded` already.

@@ -25,7 +25,8 @@ pub(super) fn cause(instance: &Instance) -> Cause {
 /// or the host was shut down cleanly.
 pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
     let reported = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
-    view.instances.values().filter_map(reported).collect()
+    let offline = view.members.values().filter(|member| member.health != Health::Online);
+    offline.flat_map(|member| view.assigned_to(member.id)).filter_map(reported).collect()
 }
 
 fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
