@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use basalt_migration::lease;
 use basalt_model::access::login::LoginCommand;
 use basalt_model::command::{AccessCommand, IdentityCommand, MemberCommand};
 use basalt_model::decision::warning;
@@ -21,6 +22,12 @@ use crate::{Controller, Wake, warnings};
 
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The shortest interval between two heartbeats of a member.
+pub const BEAT: Duration = Duration::from_secs(1);
+/// Members for each second of that interval: a heartbeat takes about 0.15 ms of the leader's CPU time.
+const BEATS_PER_SECOND: usize = 300;
+/// Least number of heartbeats during a lease, if their interval is longer than [`BEAT`].
+const BEATS_PER_LEASE: u32 = 6;
 
 /// A port of a member that the leader calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +60,8 @@ struct Observations {
     /// Since when calls to a port fail; `None` if the last one was answered.
     calls: BTreeMap<(NodeId, Port), Option<Instant>>,
     leading_since: Option<Instant>,
+    /// By how much the [`interval`] exceeds [`BEAT`]. That time does not count towards the age of a load.
+    slack: Duration,
 }
 
 impl Heartbeats {
@@ -118,7 +127,7 @@ impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
         let heard = self.lock();
         match heard.beats.get(&node) {
-            Some((at, load)) => Some(Load { age: at.elapsed(), ..load.clone() }),
+            Some((at, load)) => Some(Load { age: at.elapsed().saturating_sub(heard.slack), ..load.clone() }),
             None => {
                 let silence = heard.expected.get(&node)?.elapsed();
                 (silence > UNKNOWN).then(|| Load { age: silence * 2, ..Load::default() })
@@ -139,6 +148,7 @@ pub struct MemberHealth {
 impl Controller for MemberHealth {
     async fn pass(&mut self, view: &StateView) -> Wake {
         self.heartbeats.leads(true);
+        self.heartbeats.lock().slack = interval(view) - BEAT;
         self.update_health(view).await;
         self.update_warnings(view).await;
         self.remove_expired_tokens(view).await;
@@ -208,6 +218,12 @@ pub fn threshold(view: &StateView) -> Duration {
     Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&view.config))
 }
 
+/// The interval between the heartbeats of a member that does not vote: a multiple of [`BEAT`].
+pub fn interval(view: &StateView) -> Duration {
+    let longest = lease::rules::length(threshold(view)) / BEATS_PER_LEASE;
+    Duration::from_secs(longest.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64)).max(BEAT)
+}
+
 /// Contact between the leader and a member.
 #[derive(Debug)]
 struct Contact {
@@ -245,7 +261,8 @@ fn one_way(me: &Member, member: &Member, contact: &Contact, threshold: Duration)
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::testing;
+    use basalt_model::{ClusterState, Version, testing};
+    use basalt_raft::testing::LocalCluster;
 
     use super::*;
 
@@ -294,6 +311,29 @@ mod tests {
         let found = new_health(&testing::member(NODE, "node2"), &contact, silence / 2, &clock);
         let Some(Health::Offline { since }) = found else { panic!("{found:?}") };
         assert!(since.plus_secs(30) < clock.now() && since.plus_secs(60) > clock.now(), "{since:?}");
+    }
+
+    fn cluster(members: u64, threshold: &str) -> StateView {
+        let members = (1..=members).map(|id| (NodeId(id), testing::member(NodeId(id), &format!("node{id}")))).collect();
+        let config = testing::map(&[("cluster.offline_threshold", threshold)]);
+        StateView::new(Version(1), Arc::new(ClusterState { members, config, ..ClusterState::default() }))
+    }
+
+    #[test]
+    fn the_interval_grows_with_the_cluster_as_far_as_the_lease_allows() {
+        let sizes = [(3, "20"), (599, "20"), (600, "20"), (1000, "20"), (3000, "600"), (1000, "12"), (1000, "11")];
+        assert_eq!(sizes.map(|(members, limit)| interval(&cluster(members, limit)).as_secs()), [1, 1, 2, 3, 3, 2, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_longer_interval_does_not_count_as_silence() {
+        let (heartbeats, clock) = (Arc::<Heartbeats>::default(), Clock::default());
+        let mut health = MemberHealth { cluster: LocalCluster::begun(testing::init()), heartbeats, clock };
+        for (members, age) in [(3, 5), (1000, 3)] {
+            health.pass(&cluster(members, "20")).await;
+            health.heartbeats.lock().beats.insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
+            assert_eq!(health.heartbeats.load(NODE).unwrap().age.as_secs(), age);
+        }
     }
 
     #[test]

@@ -1,5 +1,8 @@
-//! Heartbeats: each member reports to the leader once a second that it is alive and how loaded it is, and the leader
-//! calls it back. Neither is written to the Raft log. The answer has the member's lease on its guests.
+//! Heartbeats: each member reports to the leader that it is alive and how loaded it is, and the leader calls it back.
+//! Neither is written to the Raft log. The answer has the member's lease on its guests.
+//!
+//! In a large cluster, members that do not vote wait for a longer [`health::interval`], but only while they have a lease
+//! from the present leader: a new one hears from all of them within a [`BEAT`].
 
 mod callback;
 pub mod unheard;
@@ -13,7 +16,7 @@ use axum::extract::{Extension, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use basalt_controller::health::{Heartbeats, threshold};
+use basalt_controller::health::{self, BEAT, Heartbeats, threshold};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::rules::{self, Grant};
 use basalt_model::level::LEVEL_9;
@@ -93,17 +96,24 @@ async fn send(
     space: &PoolSpace,
     (heartbeats, leases): (&Heartbeats, &Leases),
 ) {
-    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    let mut tick = tokio::time::interval(BEAT);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut connection = None;
+    let (mut connection, mut renewed) = (None, None);
     loop {
         tick.tick().await;
-        // Never wait for the host here: silence would count as being offline.
-        let beat = Beat::of_host(space.free());
         let (asked, view) = (host_info::uptime(), cluster.view());
         let length = rules::length(threshold(&view));
         leases.grants().follow(length, Instant::now());
         let standing = cluster.standing();
+        // Half a tick less, as ticks are not exact.
+        let is_recent = |at: Duration| asked.saturating_sub(at) < health::interval(&view) - BEAT / 2;
+        if renewed.is_some_and(|(term, at)| term == standing.term && is_recent(at))
+            && !standing.voters.contains(&standing.me)
+        {
+            continue;
+        }
+        // Never wait for the host here: silence would count as being offline.
+        let beat = Beat::of_host(space.free());
         heartbeats.record(standing.me, beat.clone().into());
         // A handshake for each heartbeat of a thousand members would take half a core of the leader. Voters reconnect,
         // which shows that the leader's port is open: see `unheard`.
@@ -127,6 +137,9 @@ async fn send(
                 }
             }
         };
+        // The interval assumes the configured length, and the leader may still grant a shorter one.
+        renewed =
+            granted.filter(|grant| Duration::from_millis(grant.length_ms) >= length).map(|_| (standing.term, asked));
         match granted {
             Some(grant) => leases.renew(grant, asked),
             // The next leader grants some in a moment. Below this level, nobody does.
