@@ -179,9 +179,13 @@ impl Host {
     async fn report_instances(self: Arc<Self>) {
         let (mut view, mut reported) = (self.replica.view(), BTreeSet::new());
         loop {
-            view = self.replica.changed_since(view.version).await;
+            let before = view;
+            view = self.replica.changed_since(before.version).await;
+            // Reading all instances after each commit would take the host's CPU time from the agents.
+            let changed = view.instances.changed_since(&before.instances);
+            let changed = changed.unwrap_or_else(|| view.instances.keys().copied().collect());
             let members = self.members.read().expect("no panic");
-            for instance in view.instances.values().filter(|instance| instance.report.is_none()) {
+            for instance in changed.iter().filter_map(|id| view.instances.get(id)).filter(|one| one.report.is_none()) {
                 if let Some((member, command)) = created(instance, &members)
                     && reported.insert(instance.id)
                 {

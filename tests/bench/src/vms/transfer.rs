@@ -17,7 +17,7 @@ use crate::trace::{between, last};
 use crate::{Report, Sample, Target, repeats};
 
 const NAME: &str = "v1";
-const ROUNDS: usize = repeats(4);
+const ROUNDS: usize = repeats(8);
 const TRACE: &str = "raw.qemu=-msg timestamp=on -trace runstate_set -trace migrate_set_state";
 /// Limits a node's link to 100 Mbit/s.
 const SLOW: &str = "tc qdisc add dev eth0 root tbf rate 100mbit burst 256k latency 50ms";
