@@ -205,6 +205,25 @@ fn bad_tokens_are_refused_and_a_failed_join_can_be_repeated() {
     assert_eq!(members(), 3);
 }
 
+#[test]
+fn hosts_join_at_the_same_time_without_a_warning() {
+    require!(facility::testbed());
+    let bed = Testbed::start(&Options::fake(5)).unwrap();
+    let (first, others) = bed.nodes.split_first().unwrap();
+    first.init().unwrap();
+    std::thread::scope(|scope| {
+        for node in others {
+            scope.spawn(|| {
+                let token = first.join_token(&node.name).unwrap();
+                let output = node.basalt_raw(&["cluster", "join", &token, "--address", &node.api_address()]).unwrap();
+                let errors = String::from_utf8_lossy(&output.stderr);
+                assert!(output.status.success() && !errors.contains("Warning"), "{errors}");
+            });
+        }
+    });
+    bed.wait_online(5).unwrap();
+}
+
 /// Replaces the addresses in a token.
 fn with_addresses(token: &str, address: &str) -> String {
     use base64::Engine as _;

@@ -98,6 +98,11 @@ impl Context {
         self.notices.warning(text);
     }
 
+    /// Discards the warnings so far, as they no longer apply.
+    pub(crate) fn clear_warnings(&self) {
+        self.notices.clear();
+    }
+
     /// Prints what members have warned about, unless `--quiet` is set.
     pub(crate) fn print_warnings(&self) {
         if !self.selection.quiet {

@@ -38,6 +38,11 @@ impl Notices {
         Self { warnings: Mutex::default(), debug }
     }
 
+    /// Discards the warnings so far.
+    pub(crate) fn clear(&self) {
+        self.warnings.lock().expect("nothing panics while it is held").clear();
+    }
+
     /// Prints the warnings on standard error.
     pub(crate) fn print(&self) {
         let warnings = std::mem::take(&mut *self.warnings.lock().expect("nothing panics while it is held"));

@@ -134,13 +134,13 @@ pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> R
             let operation = client.join(token, address).await?;
             let name = &token.server_name;
             context.follow(client, &operation, &format!("Joining as {name}")).await?;
-            settle(client).await?;
+            settle(context, client).await?;
             context.say(format!("Joined the cluster as {name}, API at https://{address}"))?;
         }
         (Begin::Bootstrap { name, address }, false) => {
             let operation = client.bootstrap(name, address).await?;
             context.follow(client, &operation, "Creating the cluster").await?;
-            settle(client).await?;
+            settle(context, client).await?;
             context.say(format!("Created a cluster with the member {name}, API at https://{address}"))?;
         }
         (Begin::Bootstrap { .. }, true) => {
@@ -162,7 +162,7 @@ pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
 }
 
 /// Waits until the cluster responds.
-async fn settle(client: &Client) -> Result<()> {
+async fn settle(context: &Context, client: &Client) -> Result<()> {
     let ready = async {
         loop {
             match client.list::<Pool>().await {
@@ -172,6 +172,8 @@ async fn settle(client: &Client) -> Result<()> {
         }
     };
     tokio::time::timeout(SETTLE, ready).await.context("the cluster was created but is not responding yet")??;
+    // A new member marks its answers as stale until it has caught up.
+    context.clear_warnings();
     Ok(())
 }
 
