@@ -52,7 +52,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
         return Pass::Done;
     }
     if let Some(pool) = pool(&ctx.cluster.view(), id, ctx.me) {
-        agent.background.pool_is_open(ctx, &pool).await;
+        agent.background.pool_is_open(ctx, pool).await;
     }
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
@@ -254,7 +254,7 @@ async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, gu
 }
 
 /// Returns the pool that holds the instance's volume, or will hold it here after a move.
-fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<Pool> {
+fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
     let instance = view.instances.get(&id)?;
     let name = match instance.placement.moving() {
         Some(on_its_way) if on_its_way.to == Some(me) => {
@@ -262,7 +262,7 @@ fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<Pool> {
         }
         Some(_) | None => view.root_pool(&instance.project, &instance.spec),
     };
-    view.pools.get(&name?).cloned()
+    view.pools.get(&name?)
 }
 
 fn ended(stopped: execute::Stopped) -> Pass {
