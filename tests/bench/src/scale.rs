@@ -83,6 +83,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     report.note("create of 20,000: requests repeated after a 503", &Sample::one(repeated.into_inner().into()), "");
     spare.catch_up(LIMIT)?;
     is_settled(&api)?;
+    report.note("instances on the fullest member", &Sample::one(spare.most_instances() as f64), "");
     check_commits(report, "PATCH among 20,000, 1 client")?;
     report.note("memory of the leader", &Daemons::of([bed.leader()?]).memory()?, "MB");
     report.note("first list of 20,000, recursion 2", &Sample::one(timed_list(&api, INSTANCES + 1)?), "ms");

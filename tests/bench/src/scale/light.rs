@@ -27,7 +27,7 @@ use basalt_port::JoinTicket;
 use basalt_raft::testing::light::LightMember;
 use basalt_raft::transport::PeerCertificate;
 use basalt_raft::{NodeIdentity, RaftCluster, tls};
-use basalt_runtime::{Shutdown, Supervisor};
+use basalt_runtime::{Shutdown, Supervisor, host_info};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::Testbed;
 use basalt_tests::wait;
@@ -102,6 +102,12 @@ impl LightMembers {
         self.runtime.block_on(self.runtime.spawn(Arc::clone(&self.host).join(ticket)))?
     }
 
+    /// The largest number of instances on one member, including the agents.
+    pub(super) fn most_instances(&self) -> usize {
+        let view = self.host.replica.view();
+        view.members.keys().map(|node| view.assigned_to(*node).count()).max().unwrap_or(0)
+    }
+
     /// Waits until all have received what is committed now.
     pub(super) fn catch_up(&self, limit: Duration) -> Result<()> {
         let replica = Arc::clone(&self.host.replica);
@@ -122,6 +128,9 @@ impl Host {
             feature_level: FEATURE_LEVEL,
             architecture: std::env::consts::ARCH.into(),
             drivers: testing::map(&[("container", "fake")]),
+            // As the agents announce them: the scheduler would otherwise prefer those.
+            memory: host_info::meminfo("MemTotal").context("no MemTotal")?,
+            cpus: u32::try_from(std::thread::available_parallelism()?.get())?,
             ..testing::member(NodeId(0), "light").announced
         };
         let attempt = self.directory.path().join(ticket.name.as_str());
