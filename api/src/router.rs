@@ -149,7 +149,7 @@ async fn finish(State(api): State<Arc<Api>>, request: Request, next: Next) -> Re
         headers.insert("x-basalt-stale", HeaderValue::from_static("true"));
         headers.insert(
             WARNING,
-            HeaderValue::from_static("110 basalt \"no quorum: this answer may be old, and writes are refused\""),
+            HeaderValue::from_static("110 basalt \"no quorum, or this member is catching up: this answer may be old\""),
         );
     }
     response
