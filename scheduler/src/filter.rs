@@ -122,7 +122,7 @@ impl Reason {
     }
 }
 
-/// Members send a heartbeat every second; one that has been silent for longer than this is not chosen.
+/// A member whose load is older than this is not chosen: it has missed heartbeats.
 pub(crate) const SILENCE: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// Checks whether the member can take `request`.

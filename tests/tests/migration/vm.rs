@@ -153,7 +153,7 @@ fn a_vm_keeps_its_memory() {
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
-    assert_eq!(multifd(second).unwrap(), Some((2, "none".into())));
+    assert_eq!(multifd(second).unwrap(), None, "multifd can deadlock the source, so it is not the default");
     // Without retries: both commands wait for the guest's agent.
     let after = std::thread::scope(|scope| {
         scope.spawn(|| assert!(second.basalt(&["file", "pull", "v1/root/counter", "-"]).unwrap().contains(SAVED)));

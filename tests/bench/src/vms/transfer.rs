@@ -45,6 +45,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     // Without an interface, which only one of the two could have.
     let options = ["--no-profiles", "-s", "default", "-c", TRACE];
     migration::launch_vm(&bed, NAME, node, &[&options[..], &migration::SMALL, &["-climits.memory=768MiB"]].concat())?;
+    node.basalt(&["config", "set", "cluster.migration_channels=2"])?;
     super::remark_on_accelerator(report, node);
     let (first, volume) = (Original::of(node)?, bed.dir().join("bare-volume"));
     api.act(NAME, "stop", true)?;
