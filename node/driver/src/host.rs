@@ -11,6 +11,7 @@
 
 pub mod block;
 pub mod cgroup;
+pub mod hand_over;
 mod interface;
 pub mod process;
 pub mod record;

@@ -9,7 +9,6 @@
 //! when it next looks at the guest. It does so, too, when the guest has lost the file of a socket: a guest that boots
 //! often mounts something over the directory.
 
-mod hand_over;
 mod listen;
 mod pass;
 mod record;
@@ -18,10 +17,12 @@ pub mod serve;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use basalt_driver::Error;
+use basalt_driver::host::hand_over;
 use basalt_model::device::{self, Endpoint, Side};
 use basalt_runtime::{CommandRunner, Invocation};
 use serde::{Deserialize, Serialize};
@@ -138,7 +139,9 @@ impl Listener {
             .args(["--fork", &program, COMMAND, &directory.to_string_lossy(), &self.proxy.device])
             .args([serde_json::to_string(&init)?, self.proxy.settings.clone()])
             .directory("/");
-        let stdio = [hand_over::send(&self.sockets)?.into(), reported.into(), log.into()];
+        let (sender, input) = UnixStream::pair()?;
+        hand_over::send(sender, &self.sockets)?;
+        let stdio = [input.into(), reported.into(), log.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
         started.wait().await.map_err(io::Error::other)?;
         let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();

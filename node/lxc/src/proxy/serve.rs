@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use basalt_driver::host::hand_over;
 use basalt_model::device::{Endpoint, Proxy, Side};
 use basalt_model::keys::proxy::{SECURITY_GID, SECURITY_UID};
 use nix::errno::Errno;
@@ -17,7 +18,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 
 use super::record::Record;
-use super::{READY, hand_over, pass};
+use super::{READY, pass};
 use crate::process::{PidFd, Process};
 
 /// The user and group that own nothing.

@@ -1,4 +1,4 @@
-//! Hands the sockets of a proxy from the agent to the process that serves them.
+//! Passes sockets and other file descriptors between the agent and a process that outlives it.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -13,9 +13,8 @@ use rustix::net::{
 /// Number of file descriptors that the kernel accepts in one message (`SCM_MAX_FD`).
 const BATCH: usize = 253;
 
-/// Returns the stream from which [`receive`] takes the sockets.
-pub(super) fn send(sockets: &[OwnedFd]) -> io::Result<UnixStream> {
-    let (sender, receiver) = UnixStream::pair()?;
+/// Sends the sockets to [`receive`] at the other end of the stream, and closes the stream.
+pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
     for batch in sockets.chunks(BATCH) {
         let batch: Vec<BorrowedFd<'_>> = batch.iter().map(AsFd::as_fd).collect();
         let message = SendAncillaryMessage::ScmRights(&batch);
@@ -26,11 +25,12 @@ pub(super) fn send(sockets: &[OwnedFd]) -> io::Result<UnixStream> {
         // Does not wait for the receiver: the kernel stores more of these short messages than a proxy needs.
         sendmsg(&sender, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     }
-    Ok(receiver)
+    drop(sender);
+    Ok(())
 }
 
 /// Takes all sockets, in their order.
-pub(super) fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
+pub fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut sockets = Vec::new();
     loop {
         let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(BATCH))];
@@ -60,7 +60,8 @@ mod tests {
         let sockets: Vec<UdpSocket> = (0..BATCH + 2).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         let ports: Vec<u16> = sockets.iter().map(|socket| socket.local_addr().unwrap().port()).collect();
         let sent: Vec<OwnedFd> = sockets.into_iter().map(OwnedFd::from).collect();
-        let stream = send(&sent).unwrap();
+        let (sender, stream) = UnixStream::pair().unwrap();
+        send(sender, &sent).unwrap();
         drop(sent);
         let received = receive(stream).unwrap().into_iter().map(UdpSocket::from);
         let received: Vec<u16> = received.map(|socket| socket.local_addr().unwrap().port()).collect();
