@@ -8,6 +8,7 @@ use basalt_lxc::proxy;
 use basalt_migration::lease::guard;
 use basalt_node::Config;
 use basalt_node::config::{Flags, Raw};
+use basalt_qemu::holder;
 use basalt_runtime::Shutdown;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
@@ -30,7 +31,7 @@ fn main() -> std::process::ExitCode {
 }
 
 fn start() -> anyhow::Result<()> {
-    // The agent starts itself in these ways, for proxies and a guard that outlive it, and for rsync.
+    // The agent starts itself in these ways, for processes that outlive it, and for rsync.
     if let Some(command) = std::env::args_os().nth(1) {
         let arguments = || std::env::args().skip(2).collect::<Vec<String>>();
         if command == proxy::COMMAND {
@@ -38,6 +39,9 @@ fn start() -> anyhow::Result<()> {
         }
         if command == guard::COMMAND {
             return basalt_node::guard(&arguments());
+        }
+        if command == holder::COMMAND {
+            return Ok(holder::run(&arguments())?);
         }
         if command == basalt_lxd_migration::COMMAND {
             match basalt_lxd_migration::run(&arguments())? {}

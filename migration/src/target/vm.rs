@@ -103,9 +103,11 @@ pub(super) async fn take_over(
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
-    let count = MIGRATION_CHANNELS.of(&view.config);
+    let compress = TRANSFER_COMPRESSION.of(&view.config);
+    // QEMU compresses only with multifd.
+    let count = MIGRATION_CHANNELS.of(&view.config).max(compress.into());
     let channels = if view.feature_level >= LEVEL_10 && count > 0 && engine.has_channels(&description).await {
-        Channels { count, compress: TRANSFER_COMPRESSION.of(&view.config) }
+        Channels { count, compress }
     } else {
         Channels::default()
     };

@@ -59,6 +59,7 @@ use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::Sought;
 use cpu::KnownCpu;
 use events::Listeners;
+pub use migrate::holder;
 use pause::Calls;
 use returning::Returning;
 

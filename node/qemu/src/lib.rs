@@ -39,4 +39,4 @@ mod tpm;
 mod virtiofs;
 mod vsock;
 
-pub use driver::QemuDriver;
+pub use driver::{QemuDriver, holder};

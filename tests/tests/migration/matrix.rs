@@ -1,5 +1,5 @@
 //! The kill matrix: a fault of each victim, in each phase of a move, with ten seeds. Each test has one victim and a part of the
-//! seeds, so that it takes minutes. The instance writes to a storage volume, too.
+//! seeds, so that it takes minutes. The instance writes to a storage volume, too. With odd seeds, VMs migrate with multifd.
 
 use std::ops::RangeInclusive;
 use std::time::Instant;
@@ -36,7 +36,11 @@ fn all(kind: Kind, victim: Victim, seeds: RangeInclusive<u64>) {
     bed.nodes[0].api().run("PATCH", "/1.0", &threshold).unwrap();
     let subject = Subject::find(&bed, kind).unwrap();
     let begun = Instant::now();
-    runs.iter().for_each(|run| run.perform(&subject));
+    for of_seed in runs.chunk_by(|one, other| one.seed == other.seed) {
+        let channels = if of_seed[0].seed % 2 == 1 { "4" } else { "0" };
+        bed.nodes[0].api().run("PATCH", "/1.0", &json!({"config": {"cluster.migration_channels": channels}})).unwrap();
+        of_seed.iter().for_each(|run| run.perform(&subject));
+    }
     println!("{kind:?}, {victim:?}: {} runs took {:?}", runs.len(), begun.elapsed());
 }
 

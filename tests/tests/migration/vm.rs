@@ -83,19 +83,20 @@ fn still_connected(member: &Node) -> Result<()> {
 fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     member.basalt(&["launch", "busybox", "c", "--target", &member.name])?;
     let (api, path) = (bed.nodes[0].api().timeout(BOOT), format!("/1.0/cluster/members/{}/state", member.name));
-    for (action, is_there, channels) in [("evacuate", false, 3), ("restore", true, 0)] {
-        let channels_key = format!("cluster.migration_channels={channels}");
-        member.basalt(&["config", "set", &channels_key, "cluster.transfer_compression=true"])?;
+    for (action, is_there, key, value, wanted) in [
+        ("evacuate", false, "cluster.migration_channels", "3", (3, "none".to_owned())),
+        ("restore", true, "cluster.transfer_compression", "true", (1, "zstd".to_owned())),
+    ] {
+        member.basalt(&["config", "set", &format!("{key}={value}")])?;
         api.run("POST", &path, &json!({"action": action}))?;
         let used = multifd(bed.node(&owner(&api, "v1")?)?)?;
-        ensure!(used == (channels > 0).then(|| (channels, "zstd".to_owned())), "{action} has used {used:?}");
+        ensure!(used == Some(wanted), "{action} has used {used:?}");
+        member.basalt(&["config", "unset", key])?;
         for name in ["c", "v1"] {
             let found = (owner(&api, name)? == member.name, api.status(name)?);
             ensure!(found == (is_there, "Running".to_owned()), "{name} after {action}: {found:?}");
         }
     }
-    member.basalt(&["config", "unset", "cluster.migration_channels"])?;
-    member.basalt(&["config", "unset", "cluster.transfer_compression"])?;
     member.basalt(&["delete", "--force", "c"]).map(drop)
 }
 
@@ -153,7 +154,7 @@ fn a_vm_keeps_its_memory() {
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
-    assert_eq!(multifd(second).unwrap(), None, "multifd can deadlock the source, so it is not the default");
+    assert_eq!(multifd(second).unwrap(), None, "multifd is not the default");
     // Without retries: both commands wait for the guest's agent.
     let after = std::thread::scope(|scope| {
         scope.spawn(|| assert!(second.basalt(&["file", "pull", "v1/root/counter", "-"]).unwrap().contains(SAVED)));

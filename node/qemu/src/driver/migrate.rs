@@ -11,6 +11,7 @@
 //! Each other disk that the VM writes to has a bitmap and a line of its own. The memory may have several: see `multifd`.
 
 mod changes;
+pub mod holder;
 mod multifd;
 mod nbd;
 mod obstacles;
@@ -114,10 +115,14 @@ fn split(lines: Lines) -> (MemoryLines, Vec<DiskLine>) {
 }
 
 /// Copies bytes in both directions until both ends are closed.
+async fn copy(mut engine: UnixStream, mut line: Box<dyn ByteStream>) -> std::io::Result<()> {
+    tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, BUFFER, BUFFER).await.map(drop)
+}
+
+/// The same in a task.
 fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Task<()> {
     spawn(name, async move {
-        let (mut engine, mut line) = (engine, line);
-        if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, BUFFER, BUFFER).await {
+        if let Err(error) = copy(engine, line).await {
             tracing::debug!(name, %error, "a connection of a migrating VM has ended");
         }
     })

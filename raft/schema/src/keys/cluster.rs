@@ -45,8 +45,8 @@ table! {
     MAX_VOTERS: Key<usize> = "cluster.max_voters", number_of(&["3", "5"]), "3",
         "Number of voting members in the Raft group.", live;
     MIGRATION_CHANNELS: Key<u8> = "cluster.migration_channels", number(0, 16), "0",
-        "Parallel connections for the memory in a live migration with QEMU (multifd); 0 turns multifd off. \
-         With multifd, a failed migration can hang the VM.", live, since(LEVEL_10);
+        "Parallel connections for the memory in a live migration with QEMU (multifd). With 0, multifd is used only \
+         for compression, with one connection.", live, since(LEVEL_10);
     OFFLINE_THRESHOLD: Key<u64> = "cluster.offline_threshold", number(5, 3600), "20",
         "Seconds without a response after which a member is considered offline.", live;
     TRANSFER_COMPRESSION: Key<bool> = "cluster.transfer_compression", BOOL, "false",

@@ -4,21 +4,25 @@
 //!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
 //! ```
 //! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main connection
-//! first.
+//! first. On the source, a [`Holder`] accepts the connections.
 
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::io::ErrorKind::{ConnectionRefused, NotFound, UnexpectedEof, WouldBlock};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, chown};
+use std::os::unix::net::{UnixListener, UnixStream as StdUnixStream};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::ByteStream;
-use basalt_runtime::{Task, ignore_missing, spawn};
+use basalt_runtime::{CommandRunner, Task, ignore_missing, spawn};
+use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 
-use super::{SOON, pair, pump};
+use super::holder::Holder;
+use super::{SOON, copy, pair, pump};
 use crate::qmp::{Getfd, MigrateSetCapabilities, MigrateSetParameters, Qmp, QmpError};
 
 /// Earlier major versions of QEMU have races when a migration with multifd fails, which can end or block the source.
@@ -63,24 +67,42 @@ impl Endpoint {
 
 impl MemoryLines {
     /// On the source: returns where the QEMU with this runtime directory and user sends to, and the task that forwards it.
-    pub(super) fn outgoing(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
+    pub(super) async fn outgoing(
+        self,
+        runner: &dyn CommandRunner,
+        directory: &Path,
+        user: u32,
+    ) -> io::Result<(Endpoint, Task<()>)> {
         if self.channels.is_empty() {
             return self.single();
         }
         let path = directory.join("memory.sock");
-        let listener = listen(&path, user)?;
+        let holder = Holder::start(runner, listen(&path, user)?, self.channels.len()).await?;
         let endpoint = self.multifd(&path);
         let forward = async move {
-            let mut pumps = Vec::new();
-            for line in self.all() {
-                let Ok((engine, _)) = listener.accept().await else { return };
-                pumps.push(pump(NAME, engine, line));
-            }
-            drop(listener);
+            let connections = holder.connections().await;
             let _ = std::fs::remove_file(path);
-            join(pumps).await;
+            if let Err(error) = async { self.forward(connections?).await }.await {
+                tracing::debug!(%error, "a connection for the memory of a VM has ended");
+            }
         };
         Ok((endpoint, spawn(NAME, forward)))
+    }
+
+    /// Ends all connections as soon as one fails: QEMU only notices a failure of the main one.
+    async fn forward(self, connections: Vec<OwnedFd>) -> io::Result<()> {
+        let engines = connections.into_iter().map(StdUnixStream::from).map(|engine| {
+            engine.set_nonblocking(true)?;
+            UnixStream::from_std(engine)
+        });
+        let mut engines = engines.collect::<io::Result<Vec<_>>>()?.into_iter();
+        let main = copy(engines.next().ok_or(UnexpectedEof)?, self.main);
+        // Each has a task, for its encryption. Channels are not read: the target closes them before it confirms the migration.
+        let channels = engines.zip(self.channels).map(|(engine, line)| {
+            let task = spawn(NAME, copy(engine, Box::new(tokio::io::join(tokio::io::empty(), line))));
+            async { task.join().await.map_err(io::Error::other)? }
+        });
+        tokio::try_join!(main, try_join_all(channels)).map(drop)
     }
 
     /// The same on the target, where QEMU listens. The task ends with the lines.

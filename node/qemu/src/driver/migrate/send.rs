@@ -11,6 +11,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{Task, spawn};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
+use tokio::net::UnixListener;
 use tokio::time::timeout;
 
 use super::changes::{self, Changes, Source};
@@ -67,7 +68,7 @@ impl QemuDriver {
         self.running(id).await?;
         let devices = self.host.vm_record(id)?.devices;
         let (memory, disks) = split(lines);
-        let connected = memory.outgoing(self.directory(id).path(), user(id));
+        let connected = memory.outgoing(&*self.host.runner, self.directory(id).path(), user(id)).await;
         let (memory, forward) = connected.map_err(step(id, "connect its memory"))?;
         let (mut pumps, mut changes) = (vec![forward], Vec::new());
         // One after the other: each has the socket until QEMU is connected.
@@ -103,6 +104,8 @@ impl QemuDriver {
     fn serve_disk(&self, id: InstanceId, mut line: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         let listener = listen(&path, user(id))?;
+        listener.set_nonblocking(true)?;
+        let listener = UnixListener::from_std(listener)?;
         Ok(spawn("disk of a VM", async move {
             let Ok((engine, _)) = listener.accept().await else { return };
             // QEMU would connect again and again.

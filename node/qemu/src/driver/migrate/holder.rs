@@ -1,0 +1,159 @@
+//! The process that holds the multifd channels of a source QEMU open, even if the agent is killed.
+//!
+//! QEMU 10.0 does not always survive a write error on a channel. The other channel threads then exit without waking the
+//! migration thread, which may be waiting for them with the global lock: the VM stays paused forever. So a failed
+//! migration closes only the main connection, and this process discards what QEMU still writes to the channels.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, PipeWriter};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::thread;
+
+use basalt_driver::host::hand_over;
+use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::net::{Shutdown, shutdown};
+
+/// The first argument with which the agent starts itself as a holder.
+pub const COMMAND: &str = "hold-channels";
+
+/// The agent's handle on a holder, which begins to drain the channels when this is dropped.
+#[derive(Debug)]
+pub(super) struct Holder {
+    _lifeline: PipeWriter,
+    reply: UnixStream,
+}
+
+impl Holder {
+    /// Starts a holder that accepts the main connection and this number of `channels`. A connection that the agent accepted
+    /// itself would be unprotected until it was handed over.
+    pub(super) async fn start(runner: &dyn CommandRunner, listener: UnixListener, channels: usize) -> io::Result<Self> {
+        let (holder, input) = Holder::new(listener)?;
+        // The program that runs now, even if an upgrade has replaced its file.
+        let program = format!("/proc/{}/exe", std::process::id());
+        let invocation =
+            Invocation::new("setsid").args(["--fork", &program, COMMAND, &channels.to_string()]).directory("/");
+        let null = File::options().write(true).open("/dev/null")?;
+        let stdio = [input.into(), null.try_clone()?.into(), null.into()];
+        let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
+        started.wait().await.map_err(io::Error::other)?;
+        Ok(holder)
+    }
+
+    /// Also returns the input of the process.
+    fn new(listener: UnixListener) -> io::Result<(Self, UnixStream)> {
+        let ((released, lifeline), (reply, theirs)) = (io::pipe()?, UnixStream::pair()?);
+        let (sender, input) = UnixStream::pair()?;
+        hand_over::send(sender, &[listener.into(), released.into(), theirs.into()])?;
+        Ok((Holder { _lifeline: lifeline, reply }, input))
+    }
+
+    /// Waits until QEMU has opened all connections, and returns them, the main one first. Empty if the holder has failed.
+    pub(super) async fn connections(&self) -> io::Result<Vec<OwnedFd>> {
+        let reply = self.reply.try_clone()?;
+        // Ends when `self` is dropped, because the holder then closes its end.
+        spawn_blocking("multifd connections", || hand_over::receive(reply)).await.map_err(io::Error::other)?
+    }
+}
+
+/// Runs the holder, until the agent has released the channels and QEMU has closed them.
+pub fn run(arguments: &[String]) -> io::Result<()> {
+    let channels = arguments.first().and_then(|number| number.parse().ok()).ok_or_else(misused)?;
+    // Its name would be `exe` otherwise.
+    rustix::thread::set_name(c"basalt-channels")?;
+    hold(hand_over::receive(io::stdin())?, channels)
+}
+
+fn misused() -> io::Error {
+    io::Error::new(ErrorKind::InvalidInput, format!("{COMMAND}: only the agent starts this command"))
+}
+
+fn hold(input: Vec<OwnedFd>, channels: usize) -> io::Result<()> {
+    let [listener, lifeline, reply] = <[OwnedFd; 3]>::try_from(input).map_err(|_| misused())?;
+    let listener = UnixListener::from(listener);
+    thread::scope(|scope| {
+        let accepting = scope.spawn(|| {
+            let accepted = listener.incoming().map_while(Result::ok).take(channels + 1);
+            let all: Vec<OwnedFd> = accepted.map(OwnedFd::from).collect();
+            // Fails if the agent is gone.
+            let _ = hand_over::send(reply.into(), &all);
+            all.into_iter().skip(1).collect::<Vec<_>>()
+        });
+        drain(lifeline);
+        // Refuses further connections, which is safe. Unlike closing, it does not reset those in the backlog.
+        shutdown(&listener, Shutdown::Read)?;
+        for channel in accepting.join().unwrap_or_default() {
+            scope.spawn(|| drain(channel));
+        }
+        Ok(())
+    })
+}
+
+/// Discards input until its end. The agent has made its copies of the channels non-blocking, which applies here too.
+fn drain(input: OwnedFd) {
+    let mut input = File::from(input);
+    while io::copy(&mut input, &mut io::sink()).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+        // The next read reports a failure.
+        let _ = poll(&mut [PollFd::new(input.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::path::Path;
+
+    use super::*;
+
+    const CHANNELS: usize = 3;
+
+    fn start(path: &Path) -> (Holder, thread::JoinHandle<()>) {
+        let (holder, input) = Holder::new(UnixListener::bind(path).unwrap()).unwrap();
+        (holder, thread::spawn(move || hold(hand_over::receive(input).unwrap(), CHANNELS).unwrap()))
+    }
+
+    /// Checks that the main connection is closed, and that the channels accept more than their buffers hold.
+    fn only_the_main_connection_fails(mut qemu: Vec<UnixStream>) {
+        assert_eq!(qemu.remove(0).read(&mut [0]).unwrap(), 0);
+        for mut channel in qemu {
+            channel.write_all(&vec![0; 8 << 20]).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn channels_are_drained_once_the_agent_is_gone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("memory.sock");
+        let (holder, process) = start(&path);
+        let qemu: Vec<UnixStream> = (0..=CHANNELS).map(|_| UnixStream::connect(&path).unwrap()).collect();
+        let ours: Vec<UnixStream> = holder.connections().await.unwrap().into_iter().map(UnixStream::from).collect();
+        assert_eq!(ours.len(), qemu.len());
+        for (number, (mut theirs, mut ours)) in (0..).zip(qemu.iter().zip(ours)) {
+            let mut read = [0];
+            theirs.write_all(&[number]).unwrap();
+            ours.read_exact(&mut read).unwrap();
+            assert_eq!(read, [number]);
+            ours.set_nonblocking(true).unwrap();
+        }
+        drop(holder);
+        only_the_main_connection_fails(qemu);
+        process.join().unwrap();
+    }
+
+    #[test]
+    fn the_agent_may_be_gone_while_qemu_connects() {
+        for connected in 0..=CHANNELS {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("memory.sock");
+            let (holder, process) = start(&path);
+            let qemu: Vec<UnixStream> = (0..connected).map(|_| UnixStream::connect(&path).unwrap()).collect();
+            drop(holder);
+            if connected > 0 {
+                only_the_main_connection_fails(qemu);
+            }
+            process.join().unwrap();
+            assert!(UnixStream::connect(&path).is_err());
+        }
+    }
+}
