@@ -31,7 +31,9 @@ fn settled<'a>(bed: &'a Testbed, asked: &Node, count: usize) -> [Vec<&'a Node>; 
 
 /// Creates and starts an instance on one member through another.
 fn launch(name: &str, through: &Node, on: &Node) {
-    through.api().create(name, "", Some(&on.name), &Value::Null).unwrap();
+    // A member that has just found the leader is listed as online, but gets no instances before its first heartbeat.
+    let created = || through.api().create(name, "", Some(&on.name), &Value::Null).map(Some);
+    wait::until("the instance is created", 5 * SECOND, created).unwrap();
     through.api().act(name, "start", false).unwrap();
     assert_eq!(through.api().status(name).unwrap(), "Running");
 }
