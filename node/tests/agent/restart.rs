@@ -29,26 +29,6 @@ async fn guests_outlive_the_agent_and_are_adopted() {
     assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1, "it was adopted, not started again");
 }
 
-/// Earlier releases did not record them, and a change of devices must not rename the interfaces of a running guest.
-#[tokio::test]
-async fn names_of_interfaces_are_recorded_for_running_guests() {
-    const KEY: &str = "volatile.lan.name";
-    let mut node = Node::begin().await;
-    let mut instance = testing::instance("c1");
-    let nic = testing::map(&[("type", "nic"), ("nictype", "bridged"), ("parent", "br0")]);
-    instance.spec.devices.insert("lan".into(), nic);
-    let id = instance.id;
-    node.propose(InstanceCommand::Create(Box::new(instance)));
-    node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
-    node.run(id, Intent::Running);
-    node.settled(id).await;
-    node.kill_agent().await;
-    node.propose(InstanceCommand::SetVolatile { id, epoch: Epoch(1), set: [(KEY.to_owned(), None)].into() });
-    node.start_agent();
-    let name = node.until(|view| view.instances.get(&id)?.spec.config.get(KEY).cloned()).await;
-    assert_eq!(name, "eth0");
-}
-
 #[tokio::test]
 async fn what_the_cluster_forgot_is_removed_from_the_host() {
     let mut node = Node::begin().await;

@@ -229,19 +229,6 @@ pub(super) async fn report_hardware(
     record(ctx, wanted, set).await
 }
 
-/// Records the names of a running container's interfaces, which earlier releases did not. Otherwise its next change of
-/// devices could rename them, and so replace them. The container must have been built from the current configuration.
-pub(super) async fn keep_names(
-    ctx: &Context,
-    view: &StateView,
-    instance: &Instance,
-    wanted: &Desired,
-) -> Result<(), StepError> {
-    let mut drawn = Drawn::new(instance);
-    device::nic::names(&view.parsed_devices(&instance.project, &instance.spec), &mut drawn);
-    record(ctx, wanted, drawn.into_changes()).await
-}
-
 /// Records drawn values with the instance, before anything is built from them.
 pub(super) async fn record(
     ctx: &Context,

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::plan::{self, Actual, Desired, HostStep, Leftover, Step, settled};
 use super::revive::revive;
-use super::{desired, end, execute, observe, spec};
+use super::{desired, end, execute, observe};
 use crate::volume::execute::defer_removals;
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context, tasks};
@@ -87,11 +87,6 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     let runs = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
     let has_current = |guest: &GuestStatus| guest.generation == wanted.configuration;
     let is_current = runs && actual.guest.as_ref().is_some_and(has_current);
-    if let Some(instance) = instance.filter(|_| is_current)
-        && let Err(why) = spec::keep_names(ctx, &view, instance, &wanted).await
-    {
-        tracing::debug!(instance = %id, %why, "cannot record its interface names yet");
-    }
     if let Some(overlay) = &ctx.overlay {
         // The rest of the pass does not depend on the switch.
         if let Err(why) = overlay.follow(&view, instance, id, runs).await {
