@@ -45,21 +45,20 @@ require = [ "$$(id -u)" = 0 ] || [ -n "$(SKIP)" ] || { tests/packages.sh run bui
     tests/packages.sh $(1) || [ -n "$(SKIP)" ] || \
         { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
 
-.PHONY: help toolchain demo demo-down web web-install web-tools screenshot deb test requirements check build lints suites random deep fuzz compat bench sim
+.PHONY: help toolchain rust-toolchain demo demo-down web web-install web-tools screenshot deb test requirements check build lints suites random deep fuzz compat bench sim
 .NOTPARALLEL:
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
 
-# Fails before any package is installed. Debian 12's cargo cannot parse the manifest, and so never reports the required version.
-demo deb test requirements check deep bench: toolchain
-toolchain:
-	@need=$$(sed -n 's/^rust-version = "\(.*\)"$$/\1/p' Cargo.toml); have=$$($(CARGO) --version | cut -d' ' -f2); \
-	printf '%s\n' "$$need" "$$have" | sort -CV || { \
-	    echo "Basalt needs Rust $$need or newer, but PATH has $${have:-no working cargo}. Install it with rustup (https://rustup.rs)." >&2; \
-	    [ -z "$$SUDO_USER" ] || echo "sudo resets PATH: install Rust as root, and run make in the shell of 'sudo -i'." >&2; exit 1; }
+# One of these is the first prerequisite of a target, so that it fails before anything is installed or built.
+toolchain: ## checks the versions of Rust and Node.js
+	@tests/toolchain.sh rust node
 
-demo: ## three members on this host, with containers, a VM and the web console; leaves them running (root)
+rust-toolchain:
+	@tests/toolchain.sh rust
+
+demo: toolchain ## three members on this host, with containers, a VM and the web console; leaves them running (root)
 	@echo "[1/3] Installing packages"
 	@tests/packages.sh run build
 	@$(MAKE) --silent web
@@ -84,7 +83,7 @@ web: $(BASALT_WEB_DIR)/manifest.json ## the web console, in target/web
 
 # Directories are listed too, so that a deleted file counts as a change.
 $(BASALT_WEB_DIR)/manifest.json: $(shell find api/web -name node_modules -prune -o -print)
-	@tests/packages.sh web
+	@tests/toolchain.sh node
 	@tests/npm.sh build
 	cd api/web && npm run --silent build
 
@@ -94,55 +93,56 @@ web-install: web ## installs the web console for a basaltd in /usr/local/bin, or
 	umask 022 && cp -r --no-preserve=mode $(BASALT_WEB_DIR) "$(DESTDIR)$(PREFIX)/share/basalt/web"
 
 web-tools: ## the npm packages for the checks and tests of the web console
-	@tests/packages.sh web
+	@tests/toolchain.sh node
 	@tests/npm.sh dev
 
 screenshot: web-tools web ## takes the picture of the web console in the README again, while `make demo` runs (root)
 	. $(TARGET)/demo/env && member='{"url": "'$$BASALT_API_node1'", "directory": "'$$BASALT_DIR_node1'"}' && \
 	    BASALT_CLUSTER='{"program": "'$$BASALT'", "members": ['$$member']}' node api/web/scripts/run.mjs screenshot
 
-deb: web ## the Debian packages basalt, basaltd and basalt-web, in target/deb, which apt can use as a repository
+deb: toolchain web ## the Debian packages basalt, basaltd and basalt-web, in target/deb, which apt can use as a repository
 	tests/packages.sh build deb
 	$(CARGO) build --release $(ALL) $(PROGRAMS)
 	node/debian/build.sh $(TARGET)/release $(BASALT_WEB_DIR) $(TARGET)/deb
 
 # Clippy compiles the workspace for the tests, which saves a separate pass over it and over all dependencies.
 test: export COMPILER := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/rustc.sh
-test: ## installs what it needs, then runs the lints and the first tier of tests (root)
+test: toolchain ## installs what it needs, then runs the lints and the first tier of tests (root)
 	@$(call require,build deb)
 	@# The other packages and the lints use one core, so they run beside the build. The compiler's packages are final by now.
 	@printf '%s\n' build 'requirements lints' | xargs -L 1 -P 2 $(MAKE) --no-print-directory
 	@$(MAKE) --no-print-directory suites
 	$(COMPILER) tests/deep.py check
 
-requirements:
+requirements: toolchain
 	@$(call require,run build vm test)
 
-check: ## format, lints and type checks; lists the parts of `make deep` that are out of date
+check: toolchain ## format, lints and type checks; lists the parts of `make deep` that are out of date
 	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
 	@$(MAKE) --no-print-directory lints
 
-build:
+build: rust-toolchain
 	$(COMPILER) $(CARGO) build -q $(ALL) --bins --tests --keep-going
 
-lints: web-tools
+lints: toolchain web-tools
 	@$(need_git)
 	$(CARGO) fmt --all --check
 	tests/lint.sh $(TARGET)
 	cd api/web && npm run --silent check
 	@tests/deep.py stale
 
-suites: build ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
+# With SKIP=1, the tests that need Node.js are skipped without it.
+suites: $(if $(SKIP),,toolchain) build ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
 	@$(MAKE) --silent web-tools web || [ -n "$(SKIP)" ]
 	@rm -rf "$(TARGET)/compat" "$(BASALT_SKIPPED)"
 	$(COMPILER) BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
 	@[ ! -s $(BASALT_SKIPPED) ] || sort -u $(BASALT_SKIPPED)
 	$(TARGET)/debug/compat check
 
-random: requirements ## the random tests with a new seed, which it prints; SEED=n repeats one (root)
+random: toolchain requirements ## the random tests with a new seed, which it prints; SEED=n repeats one (root)
 	@$(new_seed); $(MAKE) suites ONLY='not binary(suites) | test(/^(chaos|host|migration|openapi)::/)'
 
-deep: ## the second tier of tests: PART='name...', PART=all, or the part that is most out of date (root)
+deep: toolchain ## the second tier of tests: PART='name...', PART=all, or the part that is most out of date (root)
 	tests/packages.sh run build vm test deep
 	@$(need_git)
 	$(CARGO) build -q $(ALL) --bins --tests
@@ -150,20 +150,20 @@ deep: ## the second tier of tests: PART='name...', PART=all, or the part that is
 	@tests/progress.sh 15 $(CARGO) build --release $(ALL) $(PROGRAMS)
 	@$(new_seed); BASALT_BIN_DIR=$(TARGET)/release tests/deep.py run $(PART)
 
-fuzz: ## any input against the devices of microVMs and the storage parsers, each for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
+fuzz: rust-toolchain ## any input against the devices of microVMs and the storage parsers, each for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
 	@# Without a sanitizer, the stable compiler will do.
 	cd node/vmm && $(CARGO) fuzz run --sanitizer none devices -- -max_total_time=$(or $(SECONDS),600) -timeout=10
 	cd storage && for target in tar btrfs transfer; do $(CARGO) fuzz run --sanitizer none $$target -- \
 	    -max_total_time=$(or $(SECONDS),600) -timeout=10 -rss_limit_mb=512 || exit; done
 
-compat: ## writes the results of the last tests into the table of clients in node/docs/clients.md
+compat: rust-toolchain ## writes the results of the last tests into the table of clients in node/docs/clients.md
 	@$(CARGO) build -q $(ALL) --bins --test suites
 	@$(TARGET)/debug/compat write
 
-sim: ## the simulation alone; SEED=n replays one seed
+sim: rust-toolchain ## the simulation alone; SEED=n replays one seed
 	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) nextest run $(ALL) --lib --no-capture -E 'package(basalt-sim)'
 
-bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes node/docs/bench.md; ONLY=raft,front takes some parts (root)
+bench: toolchain ## measures Basalt beside bare LXC, etcd and Incus, and writes node/docs/bench.md; ONLY=raft,front takes some parts (root)
 	tests/packages.sh run build ovn bench
 	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true

@@ -1,15 +1,11 @@
 #!/bin/bash
 # The Debian packages that Basalt, its build, its tests and its bench need.
-#   tests/packages.sh run build web deb ovn vm test bench deep    installs the missing packages of these groups (root)
-#   tests/packages.sh --list run ...                 only prints their packages
+#   tests/packages.sh run build deb ovn vm test bench deep    installs the missing packages of these groups (root)
+#   tests/packages.sh --list run ...                          only prints their packages
 set -euo pipefail
 
 run="lxc liblxc-common dnsmasq-base netbase nftables iproute2 util-linux procps busybox-static squashfs-tools btrfs-progs rsync"
 build="gcc libc6-dev make pkg-config ca-certificates"
-# For the web console. Node.js from another vendor may be installed, and conflicts with Debian's packages.
-web=
-command -v node >/dev/null || web=nodejs
-command -v npm >/dev/null || web="$web npm"
 deb="build-essential debhelper help2man"
 # Not in `run`, as only clusters with OVN networks need them.
 ovn="openvswitch-switch ovn-central ovn-host ethtool"
@@ -26,7 +22,7 @@ rbd=${qemu/system-x86/block-extra}
 folders=$([ "$release" = bookworm ] || echo virtiofsd)
 # For virtual machines, and for building their small image. Not in `run` either.
 vm="$qemu $spice $folders qemu-utils ovmf genisoimage swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools syslinux syslinux-common xz-utils zstd"
-test="$deb $ovn $web apparmor chromium fonts-dejavu-core mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck radosgw ceph-mon ceph-osd $rbd"
+test="$deb $ovn apparmor chromium fonts-dejavu-core mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck radosgw ceph-mon ceph-osd $rbd"
 bench="mmdebstrap debian-archive-keyring ceph-mon ceph-osd $rbd chromium restic etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
 # For machines with another kernel, an ACME authority, and the usage figures of Ceph.
@@ -39,7 +35,7 @@ list_only=
 [ "${1:-}" = --list ] && { list_only=1; shift; }
 wanted=
 for group in "$@"; do
-    case $group in run | build | web | deb | ovn | vm | test | bench | deep) wanted="$wanted ${!group}" ;; *) echo "no group $group" >&2; exit 2 ;; esac
+    case $group in run | build | deb | ovn | vm | test | bench | deep) wanted="$wanted ${!group}" ;; *) echo "no group $group" >&2; exit 2 ;; esac
 done
 missing=
 backports=
