@@ -98,7 +98,7 @@ web-tools: ## the npm packages for the checks and tests of the web console
 
 screenshot: web-tools web ## takes the picture of the web console in the README again, while `make demo` runs (root)
 	. $(TARGET)/demo/env && member='{"url": "'$$BASALT_API_node1'", "directory": "'$$BASALT_DIR_node1'"}' && \
-	    BASALT_CLUSTER='{"program": "'$$BASALT'", "members": ['$$member']}' node api/web/scripts/run.mjs screenshot
+	    BASALT_CLUSTER='{"program": "'$$BASALT'", "members": ['$$member']}' env -C api/web node tests/screenshot.ts
 
 deb: toolchain web ## the Debian packages basalt, basaltd and basalt-web, in target/deb, which apt can use as a repository
 	tests/packages.sh build deb

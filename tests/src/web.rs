@@ -40,7 +40,8 @@ pub fn run(script: &str, bed: &Testbed, variables: &[(&str, &str)]) -> Result<Ve
     let members: Vec<Value> =
         bed.nodes.iter().map(|node| json!({"name": node.name, "url": node.url(), "directory": node.dir})).collect();
     let mut node = Command::new("node")
-        .args(["--test-reporter=spec", &format!("{TREE}/api/web/scripts/run.mjs"), script])
+        .args(["--test-reporter=spec", &format!("tests/{script}.ts")])
+        .current_dir(Path::new(TREE).join("api/web"))
         .env("BASALT_CLUSTER", json!({"program": testbed::basalt(), "members": members}).to_string())
         .env("BASALT_OUTPUT", host::target()?.join("web-failures"))
         .envs(variables.iter().copied())

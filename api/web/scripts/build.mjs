@@ -1,14 +1,13 @@
 // Bundles the console into $BASALT_WEB_DIR, by default target/web. basaltd serves the files that manifest.json lists.
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
-import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
 
 /** Limits in bytes, after compression. */
 const BUDGET = { first: 280_000, all: 700_000 };
 
-const root = fileURLToPath(new URL("..", import.meta.url));
+const root = dirname(import.meta.dirname);
 const target = resolve(root, "../..", process.env.CARGO_TARGET_DIR || "target");
 const out = resolve(process.env.BASALT_WEB_DIR || join(target, "web"));
 

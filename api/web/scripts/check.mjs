@@ -1,9 +1,9 @@
 // Checks the lock file, generates the API's types, and runs the compiler and the linter.
 import { spawnSync } from "node:child_process";
 import { existsSync, readFileSync, statSync } from "node:fs";
-import { fileURLToPath } from "node:url";
+import { dirname } from "node:path";
 
-process.chdir(fileURLToPath(new URL("..", import.meta.url)));
+process.chdir(dirname(import.meta.dirname));
 
 // TypeScript 7 checks four times as fast. Version 5 is installed too, as openapi-typescript needs its API.
 const TSC = "typescript-native/bin/tsc";

@@ -1,6 +1,6 @@
 // Measures the table of a member whose instances are called k0, k1 and so on. Prints `sample: FIGURE VALUE` lines.
-import { launch, User } from "./support/browser";
-import { basalt } from "./support/cluster";
+import { launch, User } from "./support/browser.ts";
+import { basalt } from "./support/cluster.ts";
 
 const ROUNDS = 5;
 

@@ -3,14 +3,14 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, get, type IncomingMessage } from "node:http";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
-import { type ApiRequest, commandOf, type Declared, inputOf, requestsOf, type Target } from "../src/actions/define";
-import { members, program } from "./support/cluster";
+import { type ApiRequest, commandOf, type Declared, inputOf, requestsOf, type Target } from "../src/actions/define.ts";
+import { members, program } from "./support/cluster.ts";
 
 type Example = Declared<Target>["example"];
 
@@ -107,8 +107,8 @@ function actionsIn(value: unknown, name = ""): [string, Declared<Target>][] {
   return Object.entries(value).flatMap(([key, inner]) => actionsIn(inner, `${name} ${key}`.trim()));
 }
 
-for (const file of readdirSync("src/actions/catalog").filter((name) => name.endsWith(".ts"))) {
-  const module: object = await import(`../src/actions/catalog/${file.slice(0, -3)}.ts`);
+for (const file of globSync("src/actions/catalog/*.ts").sort()) {
+  const module: object = await import(`../${file}`);
   for (const [name, action] of actionsIn(module)) {
     test(name, async () => {
       const { example } = action;

@@ -1,5 +1,5 @@
 // Takes the README's picture from the cluster of `make demo`.
-import { launch, User } from "./support/browser";
+import { launch, User } from "./support/browser.ts";
 
 const browser = await launch();
 const user = await User.administrator(browser);

@@ -1,11 +1,11 @@
 // Declares actions as data and pure functions. This file and those in catalog/ load without a DOM.
 import type { LucideIcon } from "lucide-react";
-import type { ApiRequest } from "../api/request";
-import type { Need, Schema } from "../api/types";
-import type { Option } from "../ui/Field";
+import type { ApiRequest } from "../api/request.ts";
+import type { Need, Schema } from "../api/types.ts";
+import type { Option } from "../ui/Field.tsx";
 
-export { list, request } from "../api/request";
-export { href } from "../ui/href";
+export { list, request } from "../api/request.ts";
+export { href } from "../ui/href.ts";
 export type { ApiRequest, Need, Schema };
 
 /** What an action is applied to. With a project, the need is checked there, and the command gets `--project`. */

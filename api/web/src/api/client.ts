@@ -5,11 +5,11 @@ import type { Operation } from "./types";
 
 /** A refusal or a failure, in the server's words. The status is 0 if no HTTP status applies. */
 export class ApiError extends Error {
-  constructor(
-    message: string,
-    readonly status = 0,
-  ) {
+  readonly status: number;
+
+  constructor(message: string, status = 0) {
     super(message);
+    this.status = status;
   }
 }
 

@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import type axe from "axe-core";
 import { type Browser, chromium, type Locator, type Page } from "playwright-core";
-import { basaltOn, type Member, members } from "./cluster";
+import { basaltOn, type Member, members } from "./cluster.ts";
 
 const AXE = readFileSync("node_modules/axe-core/axe.min.js", "utf8");
 
@@ -21,15 +21,16 @@ export function launch(): Promise<Browser> {
 const pending = new WeakMap<Page, Set<unknown>>();
 
 export class User {
+  readonly page: Page;
+  readonly origin: string;
   /** Console errors, CSP violations, and requests to other origins. */
   readonly faults: string[] = [];
   /** Console errors and questions that the current step provokes. */
   expected: RegExp | undefined;
 
-  private constructor(
-    readonly page: Page,
-    readonly origin: string,
-  ) {
+  private constructor(page: Page, origin: string) {
+    this.page = page;
+    this.origin = origin;
     const requests = new Set<unknown>();
     pending.set(page, requests);
     page.on("request", (request) => {

@@ -2,7 +2,7 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { launch, User } from "./browser";
+import { launch, User } from "./browser.ts";
 
 export const browser = await launch();
 export const admin = await User.open(browser);

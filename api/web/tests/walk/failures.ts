@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { User } from "../support/browser";
-import { ask, basaltOn, eventually, members, query } from "../support/cluster";
-import { admin, browser, step } from "../support/step";
+import { User } from "../support/browser.ts";
+import { ask, basaltOn, eventually, members, query } from "../support/cluster.ts";
+import { admin, browser, step } from "../support/step.ts";
 
 step("recovers from the loss of the leader, and disables changes without a quorum", async () => {
   const listed: { server_name: string; roles: string[] }[] = await query("/1.0/cluster/members?recursion=1");

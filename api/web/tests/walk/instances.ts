@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { User } from "../support/browser";
-import { basalt, eventually, members, query } from "../support/cluster";
-import { admin, browser, step } from "../support/step";
+import { User } from "../support/browser.ts";
+import { basalt, eventually, members, query } from "../support/cluster.ts";
+import { admin, browser, step } from "../support/step.ts";
 
 const { page } = admin;
 const fileOf = (path: string) => basalt("file", "pull", `web1${path}`, "-");

@@ -2,9 +2,9 @@
 // saves each in both themes and at the width of a phone.
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { DESKTOP } from "../support/browser";
-import { basalt } from "../support/cluster";
-import { admin, step } from "../support/step";
+import { DESKTOP } from "../support/browser.ts";
+import { basalt } from "../support/cluster.ts";
+import { admin, step } from "../support/step.ts";
 
 const { page } = admin;
 const MARKUP = '<img src=x onerror=alert(1) class="injected">\u202e';

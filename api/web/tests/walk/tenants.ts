@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { User } from "../support/browser";
-import { basalt, eventually, query } from "../support/cluster";
-import { admin, browser, step } from "../support/step";
-import { typeInTerminal } from "./instances";
+import { User } from "../support/browser.ts";
+import { basalt, eventually, query } from "../support/cluster.ts";
+import { admin, browser, step } from "../support/step.ts";
+import { typeInTerminal } from "./instances.ts";
 
 /** Logs in as a new user with one role. */
 async function withRole(role: string, ...scope: string[]): Promise<User> {

@@ -11,7 +11,7 @@ import {
   Trash2,
   UserPlus,
 } from "lucide-react";
-import { type ApiRequest, actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define";
+import { type ApiRequest, actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define.ts";
 
 const extension = "access_management";
 

@@ -1,6 +1,6 @@
 // The commands of these actions ask for the secrets on the terminal.
 import { KeyRound, ShieldOff } from "lucide-react";
-import { actionsOn, request } from "../define";
+import { actionsOn, request } from "../define.ts";
 
 const action = actionsOn<object>();
 

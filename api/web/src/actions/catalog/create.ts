@@ -1,7 +1,7 @@
 import { Plus } from "lucide-react";
-import { actionsOn, filled, flag, list, optionsFrom, pairs, request, type Schema } from "../define";
-import { fromYaml } from "../editor/draft";
-import { imageField, imageSource } from "./image-source";
+import { actionsOn, filled, flag, list, optionsFrom, pairs, request, type Schema } from "../define.ts";
+import { fromYaml } from "../editor/draft.ts";
+import { imageField, imageSource } from "./image-source.ts";
 
 type Keys = Record<string, string>;
 

@@ -1,5 +1,5 @@
 import { Pencil, Plus, Trash2 } from "lucide-react";
-import { type ApiRequest, actionsOn, filled, pairs } from "../define";
+import { type ApiRequest, actionsOn, filled, pairs } from "../define.ts";
 
 type Keys = Record<string, string>;
 

@@ -1,5 +1,5 @@
 import { FolderPlus, Trash2, Upload } from "lucide-react";
-import { actionsOn, request } from "../define";
+import { actionsOn, request } from "../define.ts";
 
 export interface FileTarget {
   name: string;

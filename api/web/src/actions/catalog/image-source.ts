@@ -1,5 +1,5 @@
 // The image of a new or reinstalled instance, named as on the command line.
-import { type Field, list, optionsFrom, type Schema } from "../define";
+import { type Field, list, optionsFrom, type Schema } from "../define.ts";
 
 /** What the remote `images:` of `basalt` stands for. */
 export const PUBLIC = { prefix: "images:", server: "https://images.linuxcontainers.org" };

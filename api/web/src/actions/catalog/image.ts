@@ -1,6 +1,6 @@
 import { CloudDownload, RefreshCw, Tag, Trash2, Upload, X } from "lucide-react";
-import { actionsOn, flag, request } from "../define";
-import { PUBLIC } from "./image-source";
+import { actionsOn, flag, request } from "../define.ts";
+import { PUBLIC } from "./image-source.ts";
 
 export interface ImageTarget {
   /** Its first alias, or the start of its fingerprint. */

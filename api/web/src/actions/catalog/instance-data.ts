@@ -1,8 +1,8 @@
 // Actions that copy or replace an instance's data.
 import { Copy, Disc, Download, RotateCcw, Trash2, Upload } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, request } from "../define";
-import { imageField, imageSource } from "./image-source";
-import { hasGuest, type InstanceTarget, running, stopped } from "./instance";
+import { actionsOn, filled, flag, href, list, optionsFrom, request } from "../define.ts";
+import { imageField, imageSource } from "./image-source.ts";
+import { hasGuest, type InstanceTarget, running, stopped } from "./instance.ts";
 
 const action = actionsOn<InstanceTarget>();
 const mustStop = (instance: InstanceTarget) => hasGuest(instance) && "Stop the instance first";

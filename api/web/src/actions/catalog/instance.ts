@@ -1,5 +1,5 @@
 import { Camera, OctagonX, Pause, Play, Power, RotateCw, Trash2 } from "lucide-react";
-import { actionsOn, flag, request, type Schema } from "../define";
+import { actionsOn, flag, request, type Schema } from "../define.ts";
 
 /** A row of the live table and an instance of the API are both one. */
 export interface InstanceTarget {

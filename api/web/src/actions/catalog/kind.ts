@@ -1,7 +1,7 @@
 // Creating, renaming and deleting work alike for most kinds of object.
 import { Pencil, Plus, Trash2 } from "lucide-react";
-import { urlOf } from "../../api/request";
-import { type Action, actionsOn, type Field, filled, flag, type Need, pairs } from "../define";
+import { urlOf } from "../../api/request.ts";
+import { type Action, actionsOn, type Field, filled, flag, type Need, pairs } from "../define.ts";
 
 type Keys = Record<string, string>;
 

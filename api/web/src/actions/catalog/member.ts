@@ -1,5 +1,5 @@
 import { LogOut, Pencil, Plus, Scale, ShieldAlert, Trash2, Undo2 } from "lucide-react";
-import { actionsOn, flag, href, request } from "../define";
+import { actionsOn, flag, href, request } from "../define.ts";
 
 export interface MemberTarget {
   name: string;

@@ -1,6 +1,6 @@
 import { ArrowRightLeft, Pencil, X } from "lucide-react";
-import { actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define";
-import { hasGuest, type InstanceTarget, running, stopped } from "./instance";
+import { actionsOn, flag, href, list, optionsFrom, request, type Schema } from "../define.ts";
+import { hasGuest, type InstanceTarget, running, stopped } from "./instance.ts";
 
 export interface Movable extends InstanceTarget {
   location: string;

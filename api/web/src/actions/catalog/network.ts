@@ -1,6 +1,6 @@
 import { Plus } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define";
-import { type KindSpec, kindOf, type Named, type Place } from "./kind";
+import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
+import { type KindSpec, kindOf, type Named, type Place } from "./kind.ts";
 
 const project = "default";
 

@@ -1,5 +1,5 @@
 import { stringify } from "yaml";
-import { actionsOn, pairs } from "../define";
+import { actionsOn, pairs } from "../define.ts";
 
 /** The part of an object that a `PUT` replaces. */
 export interface Document {

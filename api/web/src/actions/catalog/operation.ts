@@ -1,5 +1,5 @@
 import { X } from "lucide-react";
-import { actionsOn, request } from "../define";
+import { actionsOn, request } from "../define.ts";
 
 export const cancelOperation = actionsOn<{ id: string; may_cancel: boolean }>()({
   label: "Cancel operation",

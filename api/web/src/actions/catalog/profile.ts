@@ -1,5 +1,5 @@
-import { href } from "../define";
-import { kindOf } from "./kind";
+import { href } from "../define.ts";
+import { kindOf } from "./kind.ts";
 
 export const profiles = kindOf({
   label: "profile",

@@ -1,7 +1,7 @@
 import { Pencil, Plus, Trash2, UserPlus } from "lucide-react";
-import { parseBytes } from "../../ui/format";
-import { actionsOn, filled, flag, href, pairs, request } from "../define";
-import { invitation, PROJECT_ROLES, permission } from "./access";
+import { parseBytes } from "../../ui/format.ts";
+import { actionsOn, filled, flag, href, pairs, request } from "../define.ts";
+import { invitation, PROJECT_ROLES, permission } from "./access.ts";
 
 const page = (name: string) => href(["projects", name]);
 const configFlags = (config: Record<string, string>) => pairs(config).map((pair) => flag("config", pair));

@@ -1,5 +1,5 @@
 import { CloudUpload, FlaskConical, History, Plus, ShieldCheck, Trash2 } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define";
+import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
 
 export interface Protected {
   name: string;

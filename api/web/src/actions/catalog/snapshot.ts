@@ -1,5 +1,5 @@
 import { Copy, History, Pencil, Trash2 } from "lucide-react";
-import { actionsOn, flag, href, request } from "../define";
+import { actionsOn, flag, href, request } from "../define.ts";
 
 export interface SnapshotTarget {
   name: string;

@@ -1,6 +1,6 @@
 import { Camera, Disc, History, Link2, Pencil, Plus, Trash2 } from "lucide-react";
-import { actionsOn, type Field, filled, flag, href, list, optionsFrom, pairs, request } from "../define";
-import { kindOf, type Place } from "./kind";
+import { actionsOn, type Field, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
+import { kindOf, type Place } from "./kind.ts";
 
 const POOL_KEYS: Record<string, string> = { source: "", size: "" };
 

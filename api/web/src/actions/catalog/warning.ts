@@ -1,5 +1,5 @@
 import { Check } from "lucide-react";
-import { actionsOn, request } from "../define";
+import { actionsOn, request } from "../define.ts";
 
 export const acknowledgeWarning = actionsOn<{ id: string }>()({
   label: "Acknowledge",

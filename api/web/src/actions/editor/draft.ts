@@ -1,6 +1,6 @@
 import { parse } from "yaml";
-import { type Document, toYaml } from "../catalog/object";
-import { filled } from "../define";
+import { type Document, toYaml } from "../catalog/object.ts";
+import { filled } from "../define.ts";
 
 function isMap(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
