@@ -8,6 +8,7 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { json, text } from "node:stream/consumers";
 import Provider from "oidc-provider";
+import { createMemoryAdapter } from "oidc-provider/lib/adapters/memory_adapter.js";
 
 const [issuer, certificate, key, redirect] = process.argv.slice(2);
 const groups = new Map([["alice", ["staff"]]]);
@@ -46,12 +47,16 @@ const features = {
   },
 };
 
-/** Returns a provider with a new key. All providers of a process share their grants and tokens. */
+/** All providers share this storage, so that grants and tokens outlive a replaced key. */
+const adapter = createMemoryAdapter();
+
+/** Returns a provider with a new key. */
 function create() {
   const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
   const kid = randomUUID();
   const grant_types = ["authorization_code", "refresh_token", "urn:ietf:params:oauth:grant-type:device_code"];
   const provider = new Provider(issuer, {
+    adapter,
     clients: [
       {
         client_id: "basalt",
