@@ -4,7 +4,7 @@
 #
 #   tests/lint.sh TARGET      the linters for Python are installed below this directory
 set -euo pipefail
-tools=(ruff==0.17.8 mypy==2.5.0)
+tools=(ruff==0.17.9 mypy==2.5.0)
 venv=$(realpath -m "$1")/lint
 cd "$(dirname "$0")/.."
 

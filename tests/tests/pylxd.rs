@@ -8,7 +8,7 @@ use std::path::Path;
 use basalt_tests::compat::{Cli, Client, Rows, token};
 use basalt_tests::{facility, python, require};
 
-const PYLXD: &str = "pylxd==2.4.2";
+const PYLXD: &str = "pylxd==2.4.3";
 
 #[test]
 fn library_features() {
