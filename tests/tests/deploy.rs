@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// It brings the newest Ansible, and the scripts use Debian's.
-const LINTER: &str = "ansible-lint==26.11.0";
+const LINTER: &str = "ansible-lint==27.1.0";
 
 fn missing() -> facility::Missing {
     let programs = ["ansible-playbook", "dh", "help2man", "mmdebstrap", "npm"];
