@@ -53,7 +53,7 @@ done
 # Provides a vsock for guests if the kernel has none. There is no Debian package of it.
 crate=
 if [[ " $* " == *" vm "* && ! -e /dev/vhost-vsock ]] && ! command -v vhost-device-vsock >/dev/null; then
-    crate=vhost-device-vsock@0.3.0
+    crate=vhost-device-vsock@0.4.0
 fi
 # Serves folders to virtual machines. Debian 12 has it only in its own QEMU, not in that of its backports.
 virtiofsd=
