@@ -5,15 +5,14 @@ use basalt_model::volume::Custody;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_storage::{
     Attached, Build, Built, Content, Error, Guid, NewVolume, Owner, Point, Progress, Selection, Streams, disk,
-    make_empty, shift, transfer,
+    make_empty, shift,
 };
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::SharedPool;
 use crate::claim::Access;
 use crate::commit::Volume;
 use crate::draft::{Draft, ORIGIN, empty_directory};
-use crate::manifest::{Manifest, Snapshot, snapshot_name};
+use crate::manifest::{Manifest, Snapshot, Version, snapshot_name};
 use crate::register;
 
 /// Size of the file system for an ISO image of unknown length.
@@ -153,7 +152,7 @@ impl SharedBuild {
                 return Err(Error::not_found(format!("volume {}, which was deleted meanwhile,", to.id)));
             }
             let (epoch, custom, content, remote) = (to.epoch, to.owner == Owner::Custom, to.content, to.layered);
-            Manifest { epoch, custom, content, remote, current, snapshots: self.snapshots }
+            Manifest { version: Version::CURRENT, epoch, custom, content, remote, current, snapshots: self.snapshots }
         };
         volume.replace(self.draft, manifest).await
     }
@@ -227,16 +226,6 @@ impl Streams for SharedPool {
         Box::new(build).finish().await
     }
 
-    async fn send(
-        &self,
-        from: VolumeId,
-        selection: &Selection,
-        out: &mut (dyn AsyncWrite + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<(), Error> {
-        transfer::send_views(self.backend.place(), self, (from, selection), out, progress).await
-    }
-
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
         let Some(base) = base else {
             return Ok(self.begin(to).await?.map_or_else(Built::Already, |build| Built::New(Box::new(build))));
@@ -249,14 +238,5 @@ impl Streams for SharedPool {
         let mut build = SharedBuild::new(self, to, true);
         volume.clone_into(&mut build.draft, Point::Snapshot(base)).await?;
         Ok(Built::New(Box::new(build)))
-    }
-
-    async fn receive(
-        &self,
-        to: &NewVolume,
-        input: &mut (dyn AsyncRead + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<Attached, Error> {
-        transfer::receive(self.backend.place(), self.build(to, None).await?, input, progress).await
     }
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::SharedPool;
 use crate::backend::Backend;
 use crate::draft::{Draft, empty_directory};
-use crate::manifest::{Manifest, image_epoch, snapshot_name};
+use crate::manifest::{Manifest, Version, image_epoch, snapshot_name};
 use crate::register::{self, Entry, Key, Register};
 use crate::scratch::Scratch;
 
@@ -116,7 +116,15 @@ impl Images for SharedPool {
             }
             draft.offer(&register, vec![&current]).await?;
             let (epoch, content) = (Epoch::default(), draft.content);
-            let manifest = Manifest { epoch, custom: false, content, remote: false, current, snapshots: Vec::new() };
+            let manifest = Manifest {
+                version: Version::CURRENT,
+                epoch,
+                custom: false,
+                content,
+                remote: false,
+                current,
+                snapshots: Vec::new(),
+            };
             let json =
                 serde_json::to_vec(&manifest).map_err(|error| self.backend.failed("store image", error.into()))?;
             register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
+    /// The first field, so that a later version is refused before any field that it has changed.
+    #[serde(default)]
+    pub(crate) version: Version,
     /// The volume's stamp.
     pub(crate) epoch: Epoch,
     /// Whether a user has made it, and it is not the root of an instance.
@@ -17,6 +20,35 @@ pub(crate) struct Manifest {
     pub(crate) current: State,
     /// Oldest first.
     pub(crate) snapshots: Vec<Snapshot>,
+}
+
+/// Version of the format. A manifest without one has version 1. Fields with a default can be added without raising it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u32")]
+pub(crate) struct Version(u32);
+
+impl Version {
+    /// Version of new manifests.
+    pub(crate) const CURRENT: Self = Version(1);
+}
+
+impl Default for Version {
+    fn default() -> Self {
+        Version(1)
+    }
+}
+
+impl TryFrom<u32> for Version {
+    type Error = String;
+
+    fn try_from(number: u32) -> Result<Self, String> {
+        if number > Self::CURRENT.0 {
+            return Err(format!(
+                "the volume's manifest has version {number}, and was written by a newer release: upgrade this member"
+            ));
+        }
+        Ok(Version(number))
+    }
 }
 
 /// The content of a volume at one point.
@@ -93,4 +125,43 @@ pub(crate) fn snapshot_name(id: impl std::fmt::Display, epoch: Epoch) -> String 
 /// Returns the epoch under which an image was made, if it belongs to this register.
 pub(crate) fn image_epoch(register: &str, image: &str) -> Option<Epoch> {
     Some(Epoch(image.strip_prefix(register)?.strip_prefix(".e")?.split_once('.')?.0.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn without_version() -> Value {
+        let current = json!({"image": "v.e3.a", "depth": 0, "size": 1024, "files": null});
+        json!({
+            "epoch": 3, "custom": false, "content": Content::Block, "remote": false, "current": current, "snapshots": [],
+        })
+    }
+
+    #[test]
+    fn a_manifest_without_a_version_has_version_1() {
+        let manifest: Manifest = serde_json::from_value(without_version()).unwrap();
+        assert_eq!(manifest.version, Version(1));
+    }
+
+    /// Release 0.1.0 ignores unknown fields, and needs all the others unchanged.
+    #[test]
+    fn the_version_is_the_first_field_and_the_only_addition() {
+        let manifest: Manifest = serde_json::from_value(without_version()).unwrap();
+        let written = serde_json::to_string(&manifest).unwrap();
+        assert!(written.starts_with(r#"{"version":1,"#), "{written}");
+        assert_eq!(serde_json::from_str::<Manifest>(&written).unwrap(), manifest);
+        let mut expected = without_version();
+        expected["version"] = json!(1);
+        assert_eq!(serde_json::from_str::<Value>(&written).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_later_version_is_refused() {
+        let error = serde_json::from_str::<Manifest>(r#"{"version":2,"epoch":"of another type"}"#).unwrap_err();
+        assert!(error.to_string().contains("version 2, and was written by a newer release"), "{error}");
+        assert!(!error.is_eof(), "the register would fall back to the previous manifest");
+    }
 }
