@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
@@ -220,16 +219,6 @@ pub trait Streams: Send + Sync + Debug {
         progress: &Progress,
     ) -> Result<Attached, Error>;
 
-    /// Writes the selection as a stream that `receive` of every driver can read. Owner ids are sent as the guest's own.
-    /// `progress` counts the bytes written.
-    async fn send(
-        &self,
-        from: VolumeId,
-        selection: &Selection,
-        out: &mut (dyn AsyncWrite + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<(), Error>;
-
     /// Begins to build the volume state by state.
     ///
     /// With `base`, a snapshot of it, a complete volume with this epoch is refreshed instead: it keeps its snapshots, and
@@ -242,14 +231,4 @@ pub trait Streams: Send + Sync + Debug {
     async fn renew(&self, _to: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
         Ok(None)
     }
-
-    /// Creates the volume from such a stream, and reads the stream to its end. A stream that ends early, is damaged or
-    /// hostile is [`Error::Invalid`], and leaves at most an incomplete volume for `ensure` and `destroy`. `progress`
-    /// counts the bytes read.
-    async fn receive(
-        &self,
-        to: &NewVolume,
-        input: &mut (dyn AsyncRead + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<Attached, Error>;
 }

@@ -9,6 +9,7 @@ mod native;
 mod replace;
 mod snapshots;
 mod streams;
+mod transfer;
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, 
 
 pub use faults::{full_pool, interrupted_builds};
 pub use streams::transfer_between;
+pub use transfer::{SentState, receive, send};
 
 /// A store under test, and the features that it is expected to have.
 #[derive(Debug)]

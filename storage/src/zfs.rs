@@ -60,9 +60,8 @@ use basalt_model::{PoolName, VolumeId};
 use tokio::sync::{Mutex, RwLock};
 
 use self::argv::Flavour;
-use self::names::Names;
+use self::names::{Dataset, Names};
 use self::run::Zfs;
-use self::snapshots::ViewClone;
 use crate::{Error, Native, StorageHost, Store};
 pub(crate) use daemon::probe;
 pub(crate) use open::{grow, remove, take};
@@ -93,7 +92,7 @@ pub(crate) struct ZfsStore {
     /// Locked while another dataset becomes a volume.
     exchanging: Arc<Mutex<()>>,
     /// Views that are no longer read.
-    released: Arc<std::sync::Mutex<Vec<ViewClone>>>,
+    released: Arc<std::sync::Mutex<Vec<Dataset>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
     unpacking: Arc<Mutex<()>>,
     /// Set while the pool is known to have no bases, which saves listing its snapshots.

@@ -13,10 +13,10 @@ use basalt_model::{Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::{
     Accounting, Attached, Built, Content, ErrorKind, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store,
-    disk_of, open_pool,
+    disk_of, open_pool, testing,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
@@ -124,9 +124,8 @@ impl Model {
         let selection =
             Selection { point: Point::Now, snapshots: self.snapshots.iter().map(|(id, _)| (*id, *id)).collect() };
         if streamed {
-            let mut stream = Vec::new();
-            streams.send(self.id, &selection, &mut stream, &progress).await.unwrap();
-            streams.receive(&to, &mut stream.as_slice(), &progress).await.unwrap();
+            let states = testing::send(&pool.store, self.id, &selection).await.unwrap();
+            testing::receive(&pool.store, &to, &states).await.unwrap();
         } else {
             streams.copy(self.id, &selection, &to, &progress).await.unwrap();
         }

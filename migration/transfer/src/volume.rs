@@ -3,7 +3,6 @@
 //! ```text
 //!   same pool ------------------------------------------> Streams::copy
 //!   another pool, or a refresh --migration::fetch--> Sessions of the owner --VolumeSender: checks, locks--> states
-//!   below feature level 9 ------VolumeRequest (POST)--> owner ------------- VolumeSender -----------------> one stream
 //! ```
 //! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
 //! move the guest is down and stays down, because the owner's view shows the move before the first byte is sent.
@@ -23,7 +22,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::keys::pool::transfer_rate;
-use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::{AnySnapshot, Stage};
 use basalt_model::{Cluster, ClusterState, Epoch, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
@@ -31,12 +29,11 @@ use basalt_runtime::clock::Clock;
 use basalt_runtime::{OnExit, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
-use tokio::io::AsyncRead;
 
 use crate::{FetchOptions, Here, Link, StreamFormat, Target};
 
 pub use estimate::StandbyCopy;
-pub use request::VolumeRequest;
+use request::VolumeRequest;
 pub use sender::VolumeSender;
 
 /// Time between two looks at volumes with leftovers that are in use.
@@ -70,16 +67,13 @@ pub struct Source {
 /// Transport for volumes of other members.
 #[async_trait]
 pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
-    /// Opens the stream that the volume's owner sends; the error names the member and the reason.
-    async fn open(&self, owner: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
-
-    /// Asks a volume's owner how many bytes it uses there; level 9. `None` if the owner does not report it.
+    /// Asks a volume's owner how many bytes it uses there. `None` if the owner does not report it.
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64>;
 
-    /// Has the owner of a group take the states for a round of standby copies; level 10.
+    /// Has the owner of a group take the states for a round of standby copies.
     async fn capture(&self, owner: NodeId, request: &standby::RoundRequest) -> Result<(), StepError>;
 
-    /// Returns the way to the sessions of a member; level 9.
+    /// Returns the way to the sessions of a member.
     fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }
 
@@ -112,13 +106,10 @@ pub async fn bring(
     if to.id == source.volume || view.volumes.get(&to.id).and_then(|new| new.copies()).is_some_and(|copy| copy.moves) {
         progress.mark_as_move();
     }
-    if view.feature_level < LEVEL_9 {
-        return whole(ctx, source.node, ask, (store, to), progress).await;
-    }
     Ok(fetch(ctx, source, (store, pool), (to, refresh, StreamFormat::Any), progress).await?)
 }
 
-/// Fetches a volume, or with `refresh` what it is missing, in a session with its owner; level 9.
+/// Fetches a volume, or with `refresh` what it is missing, in a session with its owner.
 pub async fn fetch(
     ctx: &Context,
     source: &Source,
@@ -142,22 +133,6 @@ pub async fn fetch(
     let place = format!("pool {pool}");
     let target = Target { store, place: &place, to, refresh, scratch: &scratch, way };
     crate::fetch(&*link, target, &options, progress).await
-}
-
-/// Makes a volume from one stream with all of it, which every release can send.
-async fn whole(
-    ctx: &Context,
-    owner: NodeId,
-    ask: VolumeRequest,
-    (store, to): (&Store, &NewVolume),
-    progress: &Progress,
-) -> Result<Attached, StepError> {
-    let mut stream: Box<dyn AsyncRead + Send + Unpin> = if owner == ctx.me {
-        Box::new(ctx.volume_sender.send(ask).await?)
-    } else {
-        ctx.transport.open(owner, &ask).await.map_err(StepError::PeerGone)?
-    };
-    Ok(store.streams.receive(to, &mut *stream, progress).await?)
 }
 
 /// Removes the snapshots that transfers of an earlier run have left, in the background: their volumes may be in use.

@@ -9,11 +9,11 @@ use axum::{Json, Router};
 use basalt_model::{NodeId, PoolName, VolumeId};
 use basalt_pools::standby_copies::Moment;
 use basalt_runtime::clock::Clock;
-use basalt_transfer::volume::{StandbyCopy, VolumeSender, VolumeTransport};
+use basalt_transfer::volume::{StandbyCopy, VolumeSender};
 
 use super::VOLUMES;
 use super::client::PeerClient;
-use super::volumes::{MEASURING, PeerVolumes};
+use super::volumes::MEASURING;
 
 /// Time limit for the description of a standby copy.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -54,11 +54,7 @@ impl Estimates {
         if owner == self.sender.cluster.standing().me {
             return self.local(id, (to, pool)).await;
         }
-        match self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await {
-            Ok(bytes) => bytes,
-            // Earlier releases know only the usage.
-            Err(_) => PeerVolumes(self.peers.clone()).usage(owner, id).await,
-        }
+        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await.unwrap_or(None)
     }
 
     async fn local(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {

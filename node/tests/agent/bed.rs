@@ -15,7 +15,6 @@ use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
 use basalt_model::instance::{Engine, Intent, Phase, StopMode};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::pool::PoolKind;
 use basalt_model::snapshot::Stage;
 use basalt_model::{
@@ -30,7 +29,7 @@ use basalt_step::StepError;
 use basalt_storage::image::ImageStore;
 use basalt_storage::{StorageHost, Store, open_pool};
 use basalt_transfer::external::IncomingVolumes;
-use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
+use basalt_transfer::volume::{VolumeSender, VolumeTransport};
 
 use crate::agent::vms::{Steps, Vms};
 
@@ -54,10 +53,6 @@ struct NoTransfers(Option<Arc<basalt_transfer::Sessions>>);
 
 #[async_trait::async_trait]
 impl VolumeTransport for NoTransfers {
-    async fn open(&self, _: NodeId, _: &VolumeRequest) -> Result<Box<dyn tokio::io::AsyncRead + Send + Unpin>, String> {
-        Err("this test has no other member".into())
-    }
-
     /// Exceeds the capacity of any pool.
     async fn usage(&self, _: NodeId, _: basalt_model::VolumeId) -> Option<u64> {
         Some(1 << 60)
@@ -112,20 +107,13 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) async fn begin() -> Node {
-        Node::begin_at(FEATURE_LEVEL).await
-    }
-
-    /// Below the feature level of this release, the member may still go back to an earlier one.
-    pub(crate) async fn begin_at(feature_level: u32) -> Node {
-        let node = Node::without_agent(feature_level);
+        let node = Node::without_agent();
         node.start_agent();
         node
     }
 
-    pub(crate) fn without_agent(feature_level: u32) -> Node {
-        let mut init = testing::init();
-        init.member.announced.feature_level = feature_level;
-        let cluster = LocalCluster::begun(init);
+    pub(crate) fn without_agent() -> Node {
+        let cluster = LocalCluster::begun(testing::init());
         for command in [pool("default"), pool("other"), testing::set_default_profile(testing::root_disk("default"))] {
             cluster.apply(&command).unwrap();
         }
@@ -192,6 +180,7 @@ impl Node {
             memory: 8 << 30,
             host_network: false,
         });
+        agent.follow_lease();
         supervisor.spawn("agent", basalt_runtime::OnExit::Fatal, Arc::clone(&agent).run());
         agent
     }

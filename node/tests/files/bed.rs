@@ -30,7 +30,7 @@ use basalt_step::StepError;
 use basalt_storage::StorageHost;
 use basalt_storage::image::ImageStore;
 use basalt_transfer::external::IncomingVolumes;
-use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
+use basalt_transfer::volume::{VolumeSender, VolumeTransport};
 
 const ME: NodeId = NodeId(1);
 
@@ -49,10 +49,6 @@ struct NoTransfers;
 
 #[async_trait::async_trait]
 impl VolumeTransport for NoTransfers {
-    async fn open(&self, _: NodeId, _: &VolumeRequest) -> Result<Box<dyn tokio::io::AsyncRead + Send + Unpin>, String> {
-        Err("this test has no other member".into())
-    }
-
     async fn usage(&self, _: NodeId, _: basalt_model::VolumeId) -> Option<u64> {
         None
     }
@@ -199,6 +195,7 @@ impl Bed {
             memory: 8 << 30,
             host_network: false,
         });
+        agent.follow_lease();
         supervisor.spawn("agent", basalt_runtime::OnExit::Fatal, agent.run());
         let instance = instance(config);
         let id = instance.id;

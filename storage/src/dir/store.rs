@@ -50,10 +50,6 @@ impl DirStore {
         Ok(DirStore { inner: Arc::new(inner), _lock: lock })
     }
 
-    pub(super) fn place(&self) -> String {
-        self.inner.place()
-    }
-
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
         name: &'static str,

@@ -1,14 +1,13 @@
-//! Copies within a dir pool, and sending and receiving volumes.
+//! Copies within a dir pool, and the start of builds.
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::build::DirBuild;
 use super::stamp::SnapshotStamp;
 use super::{DirStore, Inner};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift, transfer};
+use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift};
 
 #[async_trait]
 impl Streams for DirStore {
@@ -24,16 +23,6 @@ impl Streams for DirStore {
             inner.copy((from, &selection), &to, &progress, cancellation)
         })
         .await
-    }
-
-    async fn send(
-        &self,
-        from: VolumeId,
-        selection: &Selection,
-        out: &mut (dyn AsyncWrite + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<(), Error> {
-        transfer::send_views(&self.place(), self, (from, selection), out, progress).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
@@ -55,15 +44,6 @@ impl Streams for DirStore {
         let to = *to;
         let staged = self.blocking("prepare refresh", move |inner| inner.stage_refresh(&to, None)).await?;
         Ok(Some(Box::new(DirBuild { store: self.clone(), to, staged })))
-    }
-
-    async fn receive(
-        &self,
-        to: &NewVolume,
-        input: &mut (dyn AsyncRead + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<Attached, Error> {
-        transfer::receive(&self.place(), self.build(to, None).await?, input, progress).await
     }
 }
 

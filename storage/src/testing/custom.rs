@@ -7,6 +7,7 @@ use basalt_model::Epoch;
 
 use super::build::begin;
 use super::snapshots::{new_snapshot, noise};
+use super::transfer::{receive, send};
 use super::{Subject, directory, id, kind, ok};
 use crate::{
     Accounting, Attached, Content, Error, ErrorKind, Initial, NewVolume, Origin, Owner, Point, Progress, Selection,
@@ -64,7 +65,8 @@ fn fill(disk: &Path, content: &[u8]) {
 async fn iso_images(store: &Store) {
     let content = noise(LENGTH + 8)[..LENGTH].to_vec();
     let new = |size| NewVolume::custom(id(), Epoch(1), Content::Iso, size);
-    let (volume, mut stream, taken) = (new(None), Vec::new(), new_snapshot());
+    let volume = new(None);
+    let taken = new_snapshot();
     let mut build = begin(store, &volume, None).await;
     match ok(build.state(false, Some(LENGTH as u64)).await) {
         Attached::Device { disk, size, .. } => {
@@ -82,8 +84,8 @@ async fn iso_images(store: &Store) {
     let (copy, received, progress) = (new(Some(LENGTH as u64)), new(None), Progress::new());
     let selection = Selection::of(Point::Snapshot(taken));
     assert!(read(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
-    ok(store.streams.send(volume.id, &selection, &mut stream, &progress).await);
-    assert!(read(store.streams.receive(&received, &mut stream.as_slice(), &progress).await) == content);
+    let states = ok(send(store, volume.id, &selection).await);
+    assert!(read(receive(store, &received, &states).await) == content);
     // Neither of another length nor of another kind.
     let disk = NewVolume::custom(id(), Epoch(1), Content::Block, None);
     for wrong in [new(Some(1 << 20)), disk] {

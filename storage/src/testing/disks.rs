@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::build::begin;
 use super::snapshots::new_snapshot;
+use super::transfer::{receive, send};
 use super::{Subject, id, kind, new_files, ok, used};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection};
 
@@ -133,18 +134,20 @@ async fn copies(subject: &Subject) {
 }
 
 async fn transfers(subject: &Subject) {
-    let (store, progress) = (&subject.store, Progress::new());
+    let store = &subject.store;
     // Some file systems find holes only by reading.
     let size = if subject.quotas { 64 << 20 } else { 10 * GIB };
     let (from, snapshot) = origin(subject, size).await;
-    let (to, name, mut stream) = (new_disk(None), new_snapshot(), Vec::new());
+    let to = new_disk(None);
+    let name = new_snapshot();
     let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, name)] };
-    ok(store.streams.send(from.id, &selection, &mut stream, &progress).await);
-    assert!(stream.len() < 1 << 20, "{} bytes: a stream contains no zeros", stream.len());
+    let states = ok(send(store, from.id, &selection).await);
+    let bytes: usize = states.iter().map(|state| state.stream.len()).sum();
+    assert!(bytes < 1 << 20, "{bytes} bytes: a stream contains no zeros");
     let wrong = new_files(id(), Epoch(1), None);
-    assert_eq!(kind(store.streams.receive(&wrong, &mut stream.as_slice(), &progress).await), ErrorKind::Invalid);
+    assert_eq!(kind(receive(store, &wrong, &states).await), ErrorKind::Invalid);
     ok(store.volumes.destroy(wrong.id).await);
-    let got = Disk::of(store.streams.receive(&to, &mut stream.as_slice(), &progress).await);
+    let got = Disk::of(receive(store, &to, &states).await);
     assert_eq!((got.read().as_str(), got.size), ("bb", size));
     assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
     assert_eq!(Disk::of(store.snapshots.restore(to.id, name).await).read(), "aa");

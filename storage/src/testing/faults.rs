@@ -9,6 +9,7 @@ use basalt_model::{Epoch, VolumeId};
 use super::build::{STEPS, advance, begin, is_untouched};
 use super::snapshots::{new_snapshot, noise, read, write};
 use super::streams::origin;
+use super::transfer::{receive, send};
 use super::{archive_with, id, import, make_files, new_files, ok, open_root, root_of};
 use crate::{Built, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
 
@@ -54,8 +55,8 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     write(&root, "a");
     ok(store.snapshots.take(from, taken).await);
     write(&root, "now");
-    let (now, mut stream) = (Selection::of(Point::Now), Vec::new());
-    ok(store.streams.send(from, &now, &mut stream, &progress).await);
+    let now = Selection::of(Point::Now);
+    let states = ok(send(store, from, &now).await);
     fill(store, &ok(make_files(store, ballast, Epoch(1), Origin::Empty, None).await)).await;
 
     let second = new_snapshot();
@@ -68,7 +69,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     let (copy, received) = (new_files(id(), Epoch(1), None), new_files(id(), Epoch(1), None));
     let failed = lacks_space(store, store.streams.copy(from, &now, &copy, &progress).await).await;
     is_gone_if(failed, store, copy.id).await;
-    let failed = lacks_space(store, store.streams.receive(&received, &mut stream.as_slice(), &progress).await).await;
+    let failed = lacks_space(store, receive(store, &received, &states).await).await;
     assert!(failed, "a pool cannot receive more than it has space for");
     is_gone_if(failed, store, received.id).await;
     match store.streams.build(&new_files(from, Epoch(1), None), Some(taken)).await {
@@ -93,7 +94,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     // With space, all is well again.
     ok(store.volumes.destroy(ballast).await);
     has_free(store, 2 * LARGE as u64).await;
-    ok(store.streams.receive(&received, &mut stream.as_slice(), &progress).await);
+    ok(receive(store, &received, &states).await);
     for id in [received.id, from] {
         ok(store.volumes.destroy(id).await);
     }

@@ -4,6 +4,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read, write};
 use super::streams::{NOW, check_snapshots, origin};
+use super::transfer::{receive, send, truncated};
 use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
@@ -21,10 +22,9 @@ pub(super) async fn suite(subject: &Subject) {
     };
 
     // What fails leaves the old volume as it was.
-    let (names, mut stream) = ([new_snapshot(), new_snapshot()], Vec::new());
-    ok(streams.send(from, &everything(names), &mut stream, &progress).await);
-    let mut broken = &stream[..stream.len() / 2];
-    assert_eq!(kind(streams.receive(&next(2), &mut broken, &progress).await), ErrorKind::Invalid);
+    let names = [new_snapshot(), new_snapshot()];
+    let states = ok(send(store, from, &everything(names)).await);
+    assert_eq!(kind(receive(store, &next(2), &truncated(&states, 1)).await), ErrorKind::Invalid);
     is_untouched(store, id, own).await;
     let mut missing = everything(names);
     missing.snapshots.push((new_snapshot(), new_snapshot()));
@@ -35,7 +35,7 @@ pub(super) async fn suite(subject: &Subject) {
     is_untouched(store, id, own).await;
 
     // The new one comes with its own snapshots, however it is made, and whatever became of the old one.
-    let root = root_of(streams.receive(&next(2), &mut stream.as_slice(), &progress).await);
+    let root = root_of(receive(store, &next(2), &states).await);
     assert_eq!(read(&root.path), NOW);
     check_snapshots(store, id, names).await;
     let names = [new_snapshot(), new_snapshot()];

@@ -5,6 +5,7 @@ use std::path::Path;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read, write};
+use super::transfer::{receive, send, truncated};
 use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
@@ -127,7 +128,7 @@ async fn refusals(subject: &Subject) {
         [(id(), Selection::of(Point::Now)), (from, Selection::of(Point::Snapshot(none))), (from, missing)]
     {
         assert_eq!(kind(streams.copy(from, &selection, &to, &Progress::new()).await), ErrorKind::NotFound);
-        assert_eq!(kind(streams.send(from, &selection, &mut Vec::new(), &Progress::new()).await), ErrorKind::NotFound);
+        assert_eq!(kind(send(store, from, &selection).await), ErrorKind::NotFound);
         assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete));
     }
     ok(make_files(store, to.id, to.epoch, Origin::Empty, None).await);
@@ -146,43 +147,35 @@ pub async fn transfer_between(near: &Store, far: &Store) {
     let (from, taken) = origin(near).await;
     let (to, names) = (new(9), [new_snapshot(), new_snapshot()]);
     let selection = Selection { point: Point::Now, snapshots: taken.into_iter().zip(names).collect() };
-    let (sent, got) = (Progress::new(), Progress::new());
-    let (mut out, mut input) = tokio::io::duplex(64 << 10);
-    let (send, receive) =
-        tokio::join!(near.streams.send(from, &selection, &mut out, &sent), far.streams.receive(&to, &mut input, &got),);
-    ok(send);
-    let root = root_of(receive);
+    let states = ok(send(near, from, &selection).await);
+    let root = root_of(receive(far, &to, &states).await);
     assert_eq!(read(&root.path), NOW);
-    assert!(sent.get().0 > 0 && got.get().0 > 0, "bytes are counted");
     let found = ok(far.volumes.find(to.id).await).expect("the volume exists");
     assert_eq!((found.epoch, found.complete), (Epoch(9), true));
-    // Repeated, it reads nothing.
-    assert_eq!(root_of(far.streams.receive(&to, &mut &b""[..], &Progress::new()).await), root);
+    assert_eq!(root_of(receive(far, &to, &[]).await), root, "a complete volume is kept");
     check_snapshots(far, to.id, names).await;
     ok(far.volumes.destroy(to.id).await);
     ok(near.volumes.destroy(from).await);
 }
 
 async fn broken_streams(subject: &Subject) {
-    let (store, streams) = (&subject.store, &subject.store.streams);
+    let store = &subject.store;
     let (from, taken) = origin(store).await;
-    let mut stream = Vec::new();
     let selection = Selection { point: Point::Now, snapshots: vec![(taken[0], new_snapshot())] };
-    ok(streams.send(from, &selection, &mut stream, &Progress::new()).await);
+    let states = ok(send(store, from, &selection).await);
     let to = new(1);
-    for bad in [&stream[..stream.len() - 4], &stream[..stream.len() / 2], &stream[..3], &[0; 64]] {
-        let mut input = bad;
-        assert_eq!(kind(streams.receive(&to, &mut input, &Progress::new()).await), ErrorKind::Invalid);
+    for index in 0..states.len() {
+        assert_eq!(kind(receive(store, &to, &truncated(&states, index)).await), ErrorKind::Invalid);
         assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete), "all or nothing");
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
     }
     // After all these, the intact stream is accepted.
-    let root = root_of(streams.receive(&to, &mut stream.as_slice(), &Progress::new()).await);
+    let root = root_of(receive(store, &to, &states).await);
     assert_eq!(read(&root.path), NOW);
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);
     ok(store.volumes.destroy(to.id).await);
     // A broken stream, then an empty volume with the same id.
-    assert_eq!(kind(streams.receive(&to, &mut &stream[..99], &Progress::new()).await), ErrorKind::Invalid);
+    assert_eq!(kind(receive(store, &to, &truncated(&states, 0)).await), ErrorKind::Invalid);
     let root = ok(make_files(store, to.id, Epoch(2), Origin::Empty, None).await);
     assert!(is_empty(&root.path), "nothing is left of it");
     ok(store.volumes.destroy(to.id).await);

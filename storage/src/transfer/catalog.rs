@@ -186,7 +186,7 @@ impl Scan {
                     unpack::end(self.input)?;
                     return Ok(Catalog { top: current.entries, streams: self.stream + 1 });
                 }
-                Record::Dir(_) | Record::Disk(_) | Record::Tree(_) | Record::End { .. } | Record::Last => {
+                Record::Dir(_) | Record::Disk(_) | Record::End { .. } | Record::Last => {
                     return Err(bad("is not a valid tree of files"));
                 }
             };

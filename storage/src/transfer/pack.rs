@@ -1,7 +1,6 @@
-//! Writes trees as records. Blocks.
+//! Writes the entries of trees as records. Blocks.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -10,37 +9,13 @@ use std::path::Path;
 
 use super::block::Writer;
 use super::record::{self, Meta, Record, Run};
-use super::{STAMPS, Source};
-use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::confined::{Attributes, Node, NodeKind};
 use crate::copy::next_data;
-use crate::disk;
 use crate::shift::Unshift;
 
 /// Size of the blocks in which sparse files are searched for zeros.
 const PIECE: usize = 64 << 10;
 static ZEROS: [u8; PIECE] = [0; PIECE];
-
-/// Writes the whole stream.
-pub(super) fn stream(sources: &[Source], mut out: Writer) -> io::Result<()> {
-    for source in sources {
-        Record::Tree(source.label).write(&mut out)?;
-        let mut packer = Packer {
-            out: &mut out,
-            ids: Unshift::of(source.view.shifted()),
-            linked: HashMap::new(),
-            entries: 0,
-            // Nothing changes a snapshot, so missing data is an error there.
-            whole: !source.live,
-        };
-        packer.tree(&Tree::open(source.view.volume())?)?;
-        if let Some(device) = source.view.device() {
-            packer.device(device)?;
-        }
-        Record::End { entries: packer.entries }.write(&mut out)?;
-    }
-    Record::Last.write(&mut out)?;
-    out.end()
-}
 
 /// Writes the entries of one tree.
 pub(super) struct Packer<'a> {
@@ -53,45 +28,6 @@ pub(super) struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    fn tree(&mut self, tree: &Tree) -> io::Result<()> {
-        tree.walk(&mut |path, node, visit| {
-            if path.as_os_str().is_empty() || STAMPS.iter().any(|name| path.as_os_str() == OsStr::new(name)) {
-                return Ok(());
-            }
-            self.entry(path, node, visit)
-        })
-    }
-
-    fn entry(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
-        if visit == Visit::Leave {
-            return Record::Up.write(self.out);
-        }
-        self.entries += 1;
-        if let Some(link) = self.link(path, node.attributes()) {
-            return link.write(self.out);
-        }
-        describe(self.ids, path, node)?.write(self.out)?;
-        match node.attributes().kind {
-            NodeKind::File => self.data(node),
-            NodeKind::Dir
-            | NodeKind::Symlink
-            | NodeKind::Fifo
-            | NodeKind::Socket
-            | NodeKind::CharDevice
-            | NodeKind::BlockDevice => Ok(()),
-        }
-    }
-
-    /// A disk that is a device is sent as the file that it would be in the volume's directory.
-    fn device(&mut self, device: &Path) -> io::Result<()> {
-        self.entries += 1;
-        let size = disk::length(device)?;
-        let meta = Meta { name: disk::DISK.into(), mode: 0o600, ..Meta::default() };
-        Record::File(meta, size).write(self.out)?;
-        self.content(&File::open(device)?, size, false)?;
-        Run::END.write(self.out)
-    }
-
     /// The record of another name of a file that was written already.
     pub(super) fn link(&mut self, path: &Path, found: &Attributes) -> Option<Record> {
         if found.links < 2 || found.kind == NodeKind::Dir {

@@ -1,18 +1,15 @@
 //! The stream's inner layer: records. All numbers are little-endian.
 //!
 //! ```text
-//! stream  (tree)* Z          snapshots, oldest first, then the point itself
-//! tree    T label, entries, E count
+//! stream  entries, E count Z                 the changes to the tree that the receiver has; see `delta`
 //! entry   D attributes ... U                 a directory, what is in it, and up again
 //!         F attributes size (offset length data)* 0 0      what no run covers is a hole
 //!         L attributes target | S attributes kind device | H name path-of-an-earlier-entry
-//! attributes  name mode uid gid seconds nanos (xattr-name value)*
-//!
-//! changes entries, E count Z                 to the tree that the receiver has; see `delta`. In addition:
-//! entry   K name                             it stays as it is
+//!         K name                             it stays as it is
 //!         P attributes size run* 0 0         a file of which only these parts have changed
 //!         B size run* 0 0                    the same of the disk, which has no entry in the tree
 //!         M bytes                            progress: so much of the volume has been compared
+//! attributes  name mode uid gid seconds nanos (xattr-name value)*
 //! run     offset length data                 marked offsets come without data: see `Part`
 //! ```
 //!
@@ -23,9 +20,6 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 
-use basalt_model::SnapshotId;
-
-use super::Label;
 use super::block::{Reader, Writer, bad};
 use crate::confined::NodeKind;
 
@@ -50,7 +44,6 @@ pub(super) struct Meta {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
-    Tree(Label),
     End { entries: u64 },
     Last,
     Dir(Meta),
@@ -127,11 +120,6 @@ impl Run {
 impl Record {
     pub(super) fn write(&self, out: &mut Writer) -> io::Result<()> {
         match self {
-            Record::Tree(Label::Point) => out.put(&[b'T', 0]),
-            Record::Tree(Label::Snapshot(id)) => {
-                out.put(&[b'T', 1])?;
-                out.put(id.0.as_bytes())
-            }
             Record::End { entries } => numbered(b'E', *entries, out),
             Record::Last => out.put(b"Z"),
             Record::Dir(meta) => meta.write(b'D', out),
@@ -169,7 +157,6 @@ impl Record {
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
         Ok(match byte(input)? {
-            b'T' => Record::Tree(label(input)?),
             b'E' => Record::End { entries: number(input)? },
             b'Z' => Record::Last,
             b'D' => Record::Dir(Meta::read(input)?),
@@ -215,18 +202,6 @@ const SPECIAL: [(u8, NodeKind); 4] =
 
 fn special(kind: NodeKind) -> Option<u8> {
     SPECIAL.iter().find(|(_, known)| *known == kind).map(|(code, _)| *code)
-}
-
-fn label(input: &mut Reader) -> io::Result<Label> {
-    match byte(input)? {
-        0 => Ok(Label::Point),
-        1 => {
-            let mut id = [0; 16];
-            input.exact(&mut id)?;
-            Ok(Label::Snapshot(SnapshotId(uuid::Uuid::from_bytes(id))))
-        }
-        _ => Err(bad("contains a tree of an unknown type")),
-    }
 }
 
 impl Meta {

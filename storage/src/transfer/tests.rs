@@ -1,58 +1,18 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::Arc;
 
-use async_trait::async_trait;
+use basalt_runtime::spawn_blocking;
 use proptest::prelude::*;
 
 use super::block::{Reader, Writer, channel};
+use super::delta::{Before, State, receive_changes, send_changes};
 use super::record::{Meta, Record, Run};
 use super::*;
 use crate::confined::{NodeKind, Tree};
 use crate::shift::IdMap;
-use crate::{ErrorKind, Guid, Root};
-
-/// Puts the trees of a stream into numbered directories.
-#[derive(Debug)]
-struct NumberedDirectories {
-    base: PathBuf,
-    made: u32,
-    labels: Arc<Mutex<Vec<Label>>>,
-}
-
-impl NumberedDirectories {
-    fn keep(&self, label: Label) {
-        self.labels.lock().unwrap().push(label);
-    }
-
-    fn directory(&self) -> Attached {
-        let path = self.base.join((self.made - 1).to_string()).join("rootfs");
-        Attached::Directory(Root { path, idmap_mounts: false })
-    }
-}
-
-#[async_trait]
-impl Build for NumberedDirectories {
-    async fn state(&mut self, keep: bool, _size: Option<u64>) -> Result<Attached, Error> {
-        assert!(!keep, "a stream holds whole trees");
-        self.made += 1;
-        let directory = self.directory();
-        std::fs::create_dir(directory.volume()).unwrap();
-        Ok(directory)
-    }
-
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
-        assert_eq!(guid, id.into());
-        self.keep(Label::Snapshot(id));
-        Ok(())
-    }
-
-    async fn finish(self: Box<Self>) -> Result<Attached, Error> {
-        self.keep(Label::Point);
-        Ok(self.directory())
-    }
-}
+use crate::{Attached, ErrorKind, Progress, Root, TreeView};
 
 pub(crate) fn is_root() -> bool {
     let root = nix::unistd::geteuid().is_root();
@@ -62,25 +22,22 @@ pub(crate) fn is_root() -> bool {
     root
 }
 
-fn source(label: Label, volume: &Path, map: Option<IdMap>) -> Source {
-    Source { label, view: TreeView::new(volume.to_owned(), map, None), live: false }
+fn state(volume: &Path, map: Option<IdMap>) -> State {
+    State { view: Arc::new(TreeView::new(volume.to_owned(), map, None)), live: false }
 }
 
-async fn packed(sources: Vec<Source>) -> Vec<u8> {
+async fn packed(volume: &Path, map: Option<IdMap>) -> Vec<u8> {
     let mut stream = Vec::new();
-    send("test", sources, &mut stream, &Progress::new()).await.unwrap();
+    send_changes(Before::Nothing, &state(volume, map), &mut stream).await.unwrap();
     stream
 }
 
-async fn unpacked(stream: &[u8], base: &Path) -> Result<Vec<Label>, Error> {
-    std::fs::create_dir(base).unwrap();
-    let labels = Arc::<Mutex<Vec<Label>>>::default();
-    let directories = NumberedDirectories { base: base.to_owned(), made: 0, labels: labels.clone() };
-    let mut input = stream;
-    receive("test", Built::New(Box::new(directories)), &mut input, &Progress::new()).await?;
-    assert!(input.is_empty(), "a stream is read to its end");
-    let labels = std::mem::take(&mut *labels.lock().unwrap());
-    Ok(labels)
+async fn unpacked(mut stream: &[u8], volume: &Path) -> Result<(), Error> {
+    std::fs::create_dir(volume).unwrap();
+    let into = Attached::Directory(Root { path: volume.join("rootfs"), idmap_mounts: false });
+    receive_changes("test", &into, &mut stream, &Progress::new()).await?;
+    assert!(stream.is_empty(), "a stream is read to its end");
+    Ok(())
 }
 
 /// A stream with the records of a hostile member.
@@ -166,15 +123,11 @@ async fn everything_in_a_volume_is_transferred() {
     volume(&from);
     std::fs::write(from.join("rootfs/large"), (0..3_000_000u32).flat_map(u32::to_le_bytes).collect::<Vec<_>>())
         .unwrap();
-    let id = SnapshotId(uuid::Uuid::new_v4());
-    let sources = vec![source(Label::Snapshot(id), &from, None), source(Label::Point, &from, None)];
-    let stream = packed(sources).await;
-    assert_eq!(unpacked(&stream, &to).await.unwrap(), [Label::Snapshot(id), Label::Point]);
-    for tree in ["0", "1"] {
-        assert_eq!(shown(&to.join(tree)), shown(&from));
-        assert!(!to.join(tree).join("volume.json").exists(), "stamps are not sent");
-    }
-    let stat = |path: &str| std::fs::symlink_metadata(to.join("1/rootfs").join(path)).unwrap();
+    let stream = packed(&from, None).await;
+    unpacked(&stream, &to).await.unwrap();
+    assert_eq!(shown(&to), shown(&from));
+    assert!(!to.join("volume.json").exists(), "stamps are not sent");
+    let stat = |path: &str| std::fs::symlink_metadata(to.join("rootfs").join(path)).unwrap();
     assert!(stat("sparse").blocks() * 512 < 1 << 20, "holes stay holes");
     assert!(stat("zeros").blocks() * 512 < 512 << 10, "and zeros become holes");
     assert_eq!(stat("d/su").ino(), stat("d/e/again").ino());
@@ -194,9 +147,9 @@ async fn ids_are_sent_as_the_guests_own() {
     crate::shift::shift(&root, 1_000_000, 65_536).await.unwrap();
     assert_ne!(shown(&from), before);
     let map = crate::shift::recover(&root).unwrap();
-    let stream = packed(vec![source(Label::Point, &from, map)]).await;
+    let stream = packed(&from, map).await;
     unpacked(&stream, &to).await.unwrap();
-    assert_eq!(shown(&to.join("0")), before);
+    assert_eq!(shown(&to), before);
 }
 
 #[tokio::test]
@@ -207,7 +160,7 @@ async fn truncation_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("from");
     volume(&from);
-    let stream = packed(vec![source(Label::Point, &from, None)]).await;
+    let stream = packed(&from, None).await;
     let cuts = (0..64).chain((64..stream.len()).step_by(9973)).chain(stream.len() - 9..stream.len());
     for at in cuts {
         let to = dir.path().join(at.to_string());
@@ -235,7 +188,7 @@ proptest! {
                 let dir = tempfile::tempdir().unwrap();
                 let from = dir.path().join("from");
                 volume(&from);
-                let mut stream = packed(vec![source(Label::Point, &from, None)]).await;
+                let mut stream = packed(&from, None).await;
                 let at = at.index(stream.len());
                 stream[at] ^= 1 << bit;
                 let error = unpacked(&stream, &dir.path().join("to")).await.unwrap_err();
@@ -246,11 +199,10 @@ proptest! {
 
     /// Bytes with valid checksums but without meaning.
     #[test]
-    fn nonsense_is_refused(bytes in prop::collection::vec(any::<u8>(), 0..2000), tags in "[TDFLSHUEZ]{0,30}") {
+    fn nonsense_is_refused(bytes in prop::collection::vec(any::<u8>(), 0..2000), tags in "[DFLSHUEZKPBM]{0,30}") {
         run(async {
             let dir = tempfile::tempdir().unwrap();
             let stream = forged(move |out| {
-                Record::Tree(Label::Point).write(out)?;
                 out.put(tags.as_bytes())?;
                 out.put(&bytes)
             })
@@ -353,7 +305,7 @@ fn hostile_contents() -> Vec<Attack> {
             Record::Up.write(out)
         }),
         ("deep directories", |out| (0..600).try_for_each(|_| Record::Dir(meta(b"d")).write(out))),
-        ("a second tree inside", |out| Record::Tree(Label::Point).write(out)),
+        ("an unknown record", |out| out.put(b"?")),
         ("the end inside", |out| Record::Last.write(out)),
     ]
 }
@@ -365,7 +317,6 @@ async fn hostile_records_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("outside"), b"secret").unwrap();
         let stream = forged(move |out| {
-            Record::Tree(Label::Point).write(out)?;
             Record::Dir(meta(b"dir")).write(out)?;
             Record::Up.write(out)?;
             Record::File(meta(b"file"), 0).write(out)?;
@@ -389,34 +340,17 @@ async fn hostile_streams_are_refused() {
     let attacks: &[Attack] = &[
         ("nothing", |_| Ok(())),
         ("no tree", |out| Record::Last.write(out)),
-        ("a snapshot alone", |out| {
-            Record::Tree(Label::Snapshot(SnapshotId(uuid::Uuid::nil()))).write(out)?;
-            Record::End { entries: 0 }.write(out)?;
-            Record::Last.write(out)
-        }),
-        ("a snapshot twice", |out| {
+        ("two trees", |out| {
             for _ in 0..2 {
-                Record::Tree(Label::Snapshot(SnapshotId(uuid::Uuid::nil()))).write(out)?;
-                Record::End { entries: 0 }.write(out)?;
-            }
-            Record::Tree(Label::Point).write(out)?;
-            Record::End { entries: 0 }.write(out)?;
-            Record::Last.write(out)
-        }),
-        ("two points", |out| {
-            for _ in 0..2 {
-                Record::Tree(Label::Point).write(out)?;
                 Record::End { entries: 0 }.write(out)?;
             }
             Record::Last.write(out)
         }),
         ("a wrong count", |out| {
-            Record::Tree(Label::Point).write(out)?;
             Record::End { entries: 1 }.write(out)?;
             Record::Last.write(out)
         }),
         ("more behind the end", |out| {
-            Record::Tree(Label::Point).write(out)?;
             Record::End { entries: 0 }.write(out)?;
             Record::Last.write(out)?;
             out.put(b"more")
@@ -451,7 +385,7 @@ async fn a_lost_peer_is_an_error() {
     std::fs::write(from.join("rootfs/large"), vec![7; 8 << 20]).unwrap();
     let (mut near, far) = tokio::io::duplex(4096);
     drop(far);
-    let error = send("test", vec![source(Label::Point, &from, None)], &mut near, &Progress::new()).await.unwrap_err();
+    let error = send_changes(Before::Nothing, &state(&from, None), &mut near).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Host, "{error}");
     let reader = Reader::new(channel().1);
     assert!(spawn_blocking("read", move || reader.end()).await.unwrap().is_err());

@@ -16,36 +16,19 @@ use rustix::io::Errno;
 
 use super::block::{Reader, bad};
 use super::record::{Meta, Record};
-use super::{Label, STAMPS, broken};
+use super::{STAMPS, broken};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree, acl};
 use crate::disk::IMAGES;
 use crate::{Attached, Error, Progress};
 use content::Target;
 use former::soften;
 
-/// Reads the label of the next tree.
-pub(super) fn begin(input: &mut Reader) -> io::Result<Label> {
-    match Record::read(input)? {
-        Record::Tree(label) => Ok(label),
-        Record::Last => Err(bad("holds no volume")),
-        _ => Err(bad("contains an entry outside a tree")),
-    }
-}
-
-/// Checks that nothing follows the last tree.
+/// Checks that nothing follows the tree.
 pub(super) fn end(mut input: Reader) -> io::Result<()> {
     match Record::read(&mut input)? {
         Record::Last => input.end(),
         _ => Err(bad("continues after the volume")),
     }
-}
-
-/// Reads one tree into the directory `into`, in place of its content.
-pub(super) fn tree(place: &str, into: &Path, mut input: Reader, progress: &Progress) -> Result<Reader, Error> {
-    let opened = Tree::open(into).map(Tree::forced).and_then(|root| root.clear().map(|()| root));
-    let root = opened.map_err(|error| Error::io(place, "open directory", error))?;
-    Unpacker::new((place, &root), BTreeSet::new(), None, progress).all(&mut input)?;
-    Ok(input)
 }
 
 /// Makes a state what the changes in the stream say. Everything that these do not name is removed.
@@ -156,9 +139,7 @@ impl<'a> Unpacker<'a> {
                 self.progress.add(bytes);
                 Ok(())
             }
-            Record::Tree(_) | Record::Last | Record::End { .. } => {
-                self.stream_context(Err(bad("ends a tree too early")))
-            }
+            Record::Last | Record::End { .. } => self.stream_context(Err(bad("ends a tree too early"))),
         }
     }
 

@@ -68,7 +68,7 @@ impl ZfsStore {
             },
         };
         let dataset = self.names.new_view();
-        let lease = self.lease(dataset.clone(), None);
+        let lease = self.lease(dataset.clone());
         // A disk that is a file stays one.
         let makes_zvol = self.makes_zvol(to.content) && base.as_ref().is_none_or(|base| base.has_zvol);
         let (store, mut to, begun, is_limited, cut) = (self.clone(), *to, false, true, None);

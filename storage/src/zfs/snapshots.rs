@@ -21,20 +21,12 @@ use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, fil
 /// The longest time in seconds that a transaction of the pool may take, and with it a snapshot.
 const TRANSACTION: i64 = 60;
 
-/// A clone that is being read.
-#[derive(Debug, Clone)]
-pub(super) struct ViewClone {
-    dataset: Dataset,
-    /// The snapshot that was taken for this view alone.
-    hidden: Option<String>,
-}
-
 /// Held by a view of the clone, or by a volume under construction. Some time after it is dropped, the dataset is
 /// destroyed by the next call that it could affect, if only by its use of space.
 #[derive(Debug)]
 pub(super) struct Lease {
-    viewed: Option<ViewClone>,
-    released: Arc<Mutex<Vec<ViewClone>>>,
+    viewed: Option<Dataset>,
+    released: Arc<Mutex<Vec<Dataset>>>,
 }
 
 impl Lease {
@@ -253,39 +245,23 @@ impl ZfsStore {
         self.pass_on_space(&all, Some(&self.names.volume(id))).await
     }
 
-    /// The current state of the volume, which the view keeps whatever is written to the volume.
-    pub(super) async fn view_frozen(&self, id: VolumeId) -> Result<TreeView, Error> {
-        self.destroy_released_views().await;
-        self.require(id).await?;
-        self.recover_ids(id).await?;
-        let reading = self.origins.read().await;
-        let hidden = names::hidden_snapshot(&self.names.volume(id).name);
-        self.zfs.run("take snapshot", argv::snapshot(&hidden)).await?;
-        self.view_clone(&hidden, Some(hidden.clone()), reading).await
-    }
-
     async fn view_snapshot(&self, taken: &UserSnapshot) -> Result<TreeView, Error> {
         let found = self.zfs.get(&taken.name(), &["creation"]).await?;
         let created = found.and_then(|found| found.bytes("creation")).and_then(|second| i64::try_from(second).ok());
-        let view = self.view_clone(&taken.name(), None, self.origins.read().await).await?;
+        let view = self.view_clone(&taken.name(), self.origins.read().await).await?;
         Ok(view.begun_at(created.map(|second| second - TRANSACTION)))
     }
 
     /// Has a dataset of `views` destroyed once the lease is dropped.
-    pub(super) fn lease(&self, dataset: Dataset, hidden: Option<String>) -> Lease {
-        Lease { viewed: Some(ViewClone { dataset, hidden }), released: self.released.clone() }
+    pub(super) fn lease(&self, dataset: Dataset) -> Lease {
+        Lease { viewed: Some(dataset), released: self.released.clone() }
     }
 
     /// A clone of a snapshot, mounted.
-    async fn view_clone(
-        &self,
-        snapshot: &str,
-        hidden: Option<String>,
-        reading: RwLockReadGuard<'_, ()>,
-    ) -> Result<TreeView, Error> {
+    async fn view_clone(&self, snapshot: &str, reading: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
         let dataset = self.names.new_view();
         // From here on the clone is cleaned up, whatever happens.
-        let lease = self.lease(dataset.clone(), hidden);
+        let lease = self.lease(dataset.clone());
         self.zfs.run("clone snapshot", argv::clone(snapshot, &dataset, &[])).await?;
         self.zfs.mount(&dataset).await?;
         if self.has_zvol(&dataset).await? {
@@ -302,19 +278,11 @@ impl ZfsStore {
         let released = || self.released.lock().unwrap_or_else(PoisonError::into_inner);
         let views = released().clone();
         for view in views {
-            match self.destroy_view(&view).await {
+            match self.remove(&view).await {
                 // Only now: a cancelled call must not forget the view.
-                Ok(()) => released().retain(|other| other.dataset.name != view.dataset.name),
-                Err(error) => tracing::warn!(view = view.dataset.name, %error, "cannot remove the view yet"),
+                Ok(()) => released().retain(|other| other.name != view.name),
+                Err(error) => tracing::warn!(view = view.name, %error, "cannot remove the view yet"),
             }
-        }
-    }
-
-    async fn destroy_view(&self, view: &ViewClone) -> Result<(), Error> {
-        self.remove(&view.dataset).await?;
-        match &view.hidden {
-            Some(snapshot) => self.zfs.destroy("destroy hidden snapshot", snapshot).await,
-            None => Ok(()),
         }
     }
 

@@ -1,19 +1,14 @@
-//! Copies within a ZFS pool, through clones, and sending and receiving volumes.
+//! Copies within a ZFS pool, through clones, and the start of builds.
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::build::ORIGIN;
 use super::names::{self, Dataset, GUID, READY};
 use super::place::Place;
 use super::{ZfsStore, argv};
-use crate::transfer::{self, Label, Source};
-use crate::{
-    Attached, Built, Content, Error, ErrorKind, NewVolume, Point, Progress, Selection, Snapshots, Streams, TreeView,
-    filesystem,
-};
+use crate::{Attached, Built, Content, Error, NewVolume, Point, Progress, Selection, Streams, filesystem};
 
 #[async_trait]
 impl Streams for ZfsStore {
@@ -39,40 +34,6 @@ impl Streams for ZfsStore {
             unfinished.finish();
         }
         self.put(to, &dataset).await
-    }
-
-    async fn send(
-        &self,
-        from: VolumeId,
-        selection: &Selection,
-        out: &mut (dyn AsyncWrite + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<(), Error> {
-        let mut sources = Vec::new();
-        for (old, new) in &selection.snapshots {
-            let view = self.view(from, Point::Snapshot(*old)).await?;
-            sources.push(Source { label: Label::Snapshot(*new), view, live: false });
-        }
-        let (view, live) = match selection.point {
-            Point::Now => self.view_to_send(from).await?,
-            Point::Snapshot(_) => (self.view(from, selection.point).await?, false),
-        };
-        sources.push(Source { label: Label::Point, view, live });
-        let sent = transfer::send(&self.zfs.place, sources, out, progress).await;
-        self.destroy_released_views().await;
-        sent
-    }
-
-    async fn receive(
-        &self,
-        to: &NewVolume,
-        input: &mut (dyn AsyncRead + Send + Unpin),
-        progress: &Progress,
-    ) -> Result<Attached, Error> {
-        let received = transfer::receive(&self.zfs.place, self.build(to, None).await?, input, progress).await;
-        // Of a volume that was not completed.
-        self.destroy_released_views().await;
-        received
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
@@ -125,18 +86,6 @@ impl ZfsStore {
         self.zfs.mount(dataset).await?;
         self.fit(dataset, to, 0, ORIGIN).await?;
         if whole { Ok(()) } else { self.complete(to, dataset).await }
-    }
-
-    /// The current state of the volume, and whether it may change while it is read.
-    async fn view_to_send(&self, id: VolumeId) -> Result<(TreeView, bool), Error> {
-        match self.view_frozen(id).await {
-            // A full pool takes no snapshot, and is a common reason to move volumes away.
-            Err(error) if error.kind() == ErrorKind::NoSpace => {
-                tracing::warn!(volume = %id, %error, "sending the volume without a snapshot: it may change during the transfer");
-                Ok((self.view(id, Point::Now).await?, true))
-            }
-            view => Ok((view?, false)),
-        }
     }
 
     /// Syncs a mounted dataset to the pool.

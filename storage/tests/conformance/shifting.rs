@@ -44,10 +44,10 @@ pub(crate) async fn shifted_volumes(store: &Store) {
     assert_eq!(stat(&made.path), (3_000_005, 3_000_006, 0o4755));
 
     // A volume that was sent has the guest's ids.
-    let (mut stream, there) = (Vec::new(), new_files(id(), Epoch(1), None));
+    let there = new_files(id(), Epoch(1), None);
     let selection = Selection { point: Point::Now, snapshots: vec![(taken[0], SnapshotId(uuid::Uuid::new_v4()))] };
-    store.streams.send(volume, &selection, &mut stream, &Progress::new()).await.unwrap();
-    let got = store.streams.receive(&there, &mut stream.as_slice(), &Progress::new()).await.unwrap().root().unwrap();
+    let states = testing::send(store, volume, &selection).await.unwrap();
+    let got = testing::receive(store, &there, &states).await.unwrap().root().unwrap();
     assert_eq!((stat(&got.path), current(&got.path).await.unwrap().unwrap().base), ((5, 6, 0o4755), 0));
     shift(&got.path, 4_000_000, 65_536).await.unwrap();
     let got = store.snapshots.restore(there.id, selection.snapshots[0].1).await.unwrap().root().unwrap();

@@ -1,12 +1,14 @@
 //! Speed of dir pools, with limits that only a mistake exceeds.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
+use basalt_storage::delta::{Before, State, receive_changes, send_changes};
 use basalt_storage::testing::{make_files, new_files};
-use basalt_storage::{Origin, Point, Progress, Selection, open_pool};
+use basalt_storage::{Build, Built, Origin, Point, Progress, open_pool};
 
 use crate::conformance::{host, id, is_root, noise, pool};
 
@@ -65,19 +67,31 @@ async fn streams_a_volume_fast() {
     // What is received is on disk, too.
     HostRunner.run(Invocation::new("sync").arg("-f").arg(dir.path().to_str().unwrap())).await.unwrap();
     let plain = start.elapsed();
-    let (mut out, mut input) = tokio::io::duplex(1 << 20);
-    let (selection, progress) = (Selection::of(Point::Now), Progress::new());
     let start = std::time::Instant::now();
-    let (sent, received) = tokio::join!(
-        near.streams.send(from, &selection, &mut out, &progress),
-        far.streams.receive(&to, &mut input, &progress),
-    );
+    let build = match far.streams.build(&to, None).await.unwrap() {
+        Built::New(build) => build,
+        Built::Already(attached) => panic!("{attached:?} is complete already"),
+    };
+    let view = near.snapshots.view(from, Point::Now).await.unwrap();
+    stream(State { view: Arc::new(view), live: true }, build).await;
     let streamed = start.elapsed();
-    sent.unwrap();
-    received.unwrap();
     let ratio = streamed.as_secs_f64() / plain.as_secs_f64();
     println!("200 MiB in 2012 files: cp and sync {plain:.2?}, stream {streamed:.2?}, ratio {ratio:.1}");
     assert!(ratio < if cfg!(debug_assertions) { 100.0 } else { 3.0 }, "{ratio}");
+}
+
+/// Sends and receives at the same time, as two members do.
+async fn stream(state: State, mut build: Box<dyn Build>) {
+    let (mut out, mut input) = tokio::io::duplex(1 << 20);
+    let into = build.state(false, None).await.unwrap();
+    let progress = Progress::new();
+    let (sent, received) = tokio::join!(
+        send_changes(Before::Nothing, &state, &mut out),
+        receive_changes("pool p", &into, &mut input, &progress),
+    );
+    sent.unwrap();
+    received.unwrap();
+    build.finish().await.unwrap();
 }
 
 /// Ten thousand snapshots of a volume, which are made here as the pool would, do not slow the list of volumes. The

@@ -10,12 +10,10 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::image::ImageFiles;
-use basalt_storage::testing::{self, Subject, make_files, new_files, open_root};
+use basalt_storage::testing::{self, Subject, make_files, open_root};
 use basalt_storage::{
-    Content, Error, ErrorKind, Origin, Point, Progress, Selection, StorageHost, Store, grow_pool, open_pool,
-    remove_pool, take_pool,
+    Content, Error, ErrorKind, Origin, Progress, StorageHost, Store, grow_pool, open_pool, remove_pool, take_pool,
 };
-use tokio::io::AsyncReadExt;
 
 use crate::conformance::accounting::{snapshots_count, space_is_reserved};
 use crate::conformance::outside::changes_by_others;
@@ -115,7 +113,6 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
     let store = interrupted_restore(host, name, config, store).await?;
     testing::interrupted_builds(async || open_pool(host, name, PoolKind::Zfs, config).await).await;
     full_pool(host, dir).await?;
-    a_sent_volume_is_consistent(&store).await?;
     for directory in ["views", "branches", "deleted", "instances"] {
         let left =
             run(&["zfs", "list", "-H", "-r", "-o", "name", &format!("{zpool}/{directory}")]).await.unwrap().text();
@@ -360,31 +357,6 @@ async fn interrupted_restore(
     assert_eq!(std::fs::read(root.path.join("f")).unwrap(), b"two");
     store.volumes.destroy(volume).await?;
     Ok(store)
-}
-
-/// A volume that is written to while it is sent arrives in its initial state.
-async fn a_sent_volume_is_consistent(store: &Store) -> Result<(), Error> {
-    let (from, to) = (id(), new_files(id(), Epoch(1), None));
-    let root = make_files(store, from, Epoch(1), Origin::Empty, None).await?;
-    let files = ["a", "b"].map(|name| root.path.join(name));
-    let write = |seed| files.iter().for_each(|file| std::fs::write(file, noise(16 << 20, seed)).unwrap());
-    write(1);
-    let (mut out, mut input) = tokio::io::duplex(64 << 10);
-    let (selection, progress) = (Selection::of(Point::Now), Progress::new());
-    let receive = async {
-        let mut first = [0];
-        input.read_exact(&mut first).await.unwrap();
-        tokio::task::block_in_place(|| write(2));
-        store.streams.receive(&to, &mut first.chain(input), &Progress::new()).await
-    };
-    let (sent, received) = tokio::join!(store.streams.send(from, &selection, &mut out, &progress), receive);
-    sent?;
-    let got = received?.root().unwrap();
-    for name in ["a", "b"] {
-        assert!(std::fs::read(got.path.join(name)).unwrap() == noise(16 << 20, 1), "{name} is of another moment");
-    }
-    store.volumes.destroy(from).await?;
-    store.volumes.destroy(to.id).await
 }
 
 fn other_fp() -> basalt_model::Fingerprint {

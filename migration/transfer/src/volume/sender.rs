@@ -13,19 +13,14 @@ use basalt_model::volume::{Content, Stage, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::layout::attached_volumes;
 use basalt_pools::{Pools, VolumeGuard};
-use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_runtime::{OnExit, Supervisor};
 use basalt_step::StepError;
-use basalt_storage::{Attached, Progress, Store};
-use tokio::io::DuplexStream;
+use basalt_storage::{Attached, Store};
 
 use super::VolumeRequest;
 use crate::export::readable;
 use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 
-/// Bytes buffered between sender and receiver.
-const BUFFER: usize = 1 << 20;
-/// How often the progress of a stream is checked. A stream without progress since the last check is aborted.
-const POLL: Duration = Duration::from_secs(60);
 /// How long the pools of this host may take to open.
 const OPENING: Duration = Duration::from_secs(60);
 /// Time between two looks at that.
@@ -46,12 +41,11 @@ fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepEr
     found.ok_or_else(|| "the volume to be copied no longer exists".into())
 }
 
-/// Answers requests at level 9.
 #[async_trait]
 impl Library for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
-        let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch };
+        let ask = VolumeRequest { source, epoch, point, target_epoch };
         let refused = |why: StepError| Refusal { passes: why.passes(), why: why.to_string() };
         let (pool, store) = self.find(&ask).await.map_err(refused)?;
         let view = self.cluster.view();
@@ -117,19 +111,6 @@ impl VolumeSender {
         Scratch::new(self.pools.host().state_dir.join("transfers"))
     }
 
-    /// Starts sending a whole volume; the error says why it cannot.
-    pub async fn send(&self, ask: VolumeRequest) -> Result<DuplexStream, StepError> {
-        let (_, store) = self.find(&ask).await?;
-        let held = self.hold(&ask, false).await?;
-        let (out, stream) = tokio::io::duplex(BUFFER);
-        self.supervisor.spawn("send volume", OnExit::Log, async move {
-            if let Err(why) = send(&store, &ask, out, held).await {
-                tracing::warn!(volume = %ask.source, %why, "cannot finish sending the volume");
-            }
-        });
-        Ok(stream)
-    }
-
     /// Returns how many bytes a volume of this host takes.
     ///
     /// # Errors
@@ -148,7 +129,7 @@ impl VolumeSender {
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
         let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
-        let ask = VolumeRequest { source: id, epoch, point, snapshots: Vec::new(), target_epoch: None };
+        let ask = VolumeRequest { source: id, epoch, point, target_epoch: None };
         let (_, store) = self.find(&ask).await?;
         let held = self.hold(&ask, false).await?;
         self.stays(id)?;
@@ -375,23 +356,4 @@ fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
 /// Whether the volume of a running guest is copied for a move.
 fn is_round(request: &Request) -> bool {
     request.to == request.source && request.target_epoch.is_none()
-}
-
-async fn send(store: &Store, ask: &VolumeRequest, mut out: DuplexStream, _held: VolumeGuard) -> Result<(), String> {
-    let (selection, progress) = (ask.selection(), Progress::new());
-    let sending = store.streams.send(ask.source, &selection, &mut out, &progress);
-    tokio::pin!(sending);
-    let mut before = None;
-    loop {
-        tokio::select! {
-            done = &mut sending => return done.map_err(|e| chain(&e)),
-            () = tokio::time::sleep(POLL) => {
-                let now = progress.get().0;
-                if before == Some(now) {
-                    return Err("the transfer stalled".into());
-                }
-                before = Some(now);
-            }
-        }
-    }
 }

@@ -102,7 +102,7 @@ impl Exporter {
         let acquired = self.slots.wait(!request.describes && request.have.is_empty()).await;
         // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
         let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
-        let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch: None };
+        let ask = VolumeRequest { source, epoch, point, target_epoch: None };
         let (pool, store) = self.sender.find(&ask).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);

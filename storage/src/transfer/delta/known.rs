@@ -180,7 +180,7 @@ impl Description {
                     self.is_over = true;
                     return Ok(());
                 }
-                Record::Tree(_) | Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
+                Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
                     return Err(bad("is not the description of a volume"));
                 }
             };

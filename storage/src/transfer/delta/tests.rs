@@ -345,7 +345,6 @@ fn attacks() -> Vec<Attack> {
             Record::Patch(meta(b"file"), 4).write(out)?;
             Run::hole(2, 3).write(out)
         }),
-        ("a whole tree", |out| Record::Tree(crate::transfer::Label::Point).write(out)),
     ]
 }
 

@@ -1,0 +1,57 @@
+//! A minimal transfer through memory, which uses the ports as the transfers between members do.
+
+use std::sync::Arc;
+
+use basalt_model::{SnapshotId, VolumeId};
+
+use crate::delta::{self, Before, State};
+use crate::{Attached, Built, Error, NewVolume, Point, Progress, Selection, Store};
+
+/// One state of a volume, for a receiver that has nothing of it.
+#[derive(Debug, Clone)]
+pub struct SentState {
+    /// The snapshot that the receiver takes of it.
+    snapshot: Option<SnapshotId>,
+    /// Size of its disk or ISO image.
+    disk_size: Option<u64>,
+    pub(super) stream: Vec<u8>,
+}
+
+/// Reads the selected snapshots, oldest first, and then the selected point.
+pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Result<Vec<SentState>, Error> {
+    let snapshots = selection.snapshots.iter().map(|(old, new)| (Point::Snapshot(*old), Some(*new)));
+    let mut states = Vec::new();
+    for (point, snapshot) in snapshots.chain([(selection.point, None)]) {
+        let view = Arc::new(store.snapshots.view(from, point).await?);
+        let state = State { view, live: point == Point::Now };
+        let disk_size = delta::disk_size(state.clone()).await?;
+        let mut stream = Vec::new();
+        delta::send_changes(Before::Nothing, &state, &mut stream).await?;
+        states.push(SentState { snapshot, disk_size, stream });
+    }
+    Ok(states)
+}
+
+/// Builds a volume from the states that [`send`] has returned.
+pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Result<Attached, Error> {
+    let mut build = match store.streams.build(to, None).await? {
+        Built::Already(attached) => return Ok(attached),
+        Built::New(build) => build,
+    };
+    for state in states {
+        let into = build.state(false, state.disk_size).await?;
+        delta::receive_changes("test pool", &into, &mut state.stream.as_slice(), &Progress::new()).await?;
+        if let Some(snapshot) = state.snapshot {
+            build.snapshot(snapshot, snapshot.into()).await?;
+        }
+    }
+    build.finish().await
+}
+
+/// Returns the states with the end of one stream missing.
+pub(super) fn truncated(states: &[SentState], index: usize) -> Vec<SentState> {
+    let mut states = states.to_vec();
+    let stream = &mut states[index].stream;
+    stream.truncate(stream.len() - 4);
+    states
+}
