@@ -138,12 +138,10 @@ impl Parts {
         }
     }
 
-    /// Names the devices of an earlier release, which did not, after the `wanted` ones that are or replace them.
-    pub(crate) fn take_names(&mut self, wanted: &Parts) {
-        for entry in self.devices.iter_mut().filter(|entry| entry.name.is_none()) {
-            let is_it = |new: &&Entry| entry.device.is_same(&new.device) || entry.device.excludes(&new.device);
-            entry.name = wanted.devices.iter().find(is_it).and_then(|new| new.name.clone());
-        }
+    /// Whether an interface or a disk has no name, as in the config of a container started before release 0.1.0.
+    pub(crate) fn has_unnamed_devices(&self) -> bool {
+        let needs_name = |entry: &&Entry| matches!(entry.device, Device::Interface(_) | Device::Disk(_));
+        self.devices.iter().filter(needs_name).any(|entry| entry.name.is_none())
     }
 
     /// Takes what applies only at a start from `held`.

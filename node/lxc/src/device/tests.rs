@@ -253,14 +253,10 @@ fn a_guest_keeps_what_it_started_with() {
 }
 
 #[test]
-fn devices_of_earlier_releases_get_their_names() {
-    let unnamed = |config: &str| {
-        let lines = config.lines().filter(|line| !line.starts_with("# device"));
-        lines.collect::<Vec<_>>().join("\n")
-    };
-    let wanted = [disk_line("data", "/srv", "mnt", ",ro"), disk_line("more", "/srv", "more", "")].concat();
-    let old = [disk_line("data", "/srv", "mnt", ""), disk_line("gone", "/srv", "gone", "")].concat();
-    let mut held = Parts::of(&unnamed(&old));
-    held.take_names(&Parts::of(&wanted));
-    assert_eq!(held.devices.iter().map(|entry| entry.id()).collect::<Vec<_>>(), ["data", "/gone"]);
+fn interfaces_and_disks_without_names_are_detected() {
+    let disk = disk_line("data", "/srv", "mnt", "");
+    assert!(!Parts::of(&disk).has_unnamed_devices());
+    assert!(Parts::of(&disk.replace("# device = data\n", "")).has_unnamed_devices());
+    assert!(Parts::of("lxc.net.0.type = veth\n").has_unnamed_devices());
+    assert!(!Parts::of("lxc.net.0.type = empty\nlxc.cgroup2.devices.allow = c 1:3 rwm\n").has_unnamed_devices());
 }

@@ -54,8 +54,8 @@ impl LxcDriver {
     ) -> Result<Option<Outcome>, Error> {
         let running = Running { driver: self, id: guest.id, init };
         let directory = self.directory(guest.id);
-        let (mut held, mut parts) = (held(&running, &directory).await?, Parts::of(&text));
-        held.take_names(&parts);
+        let held = held(&running, &directory).await?;
+        let mut parts = Parts::of(&text);
         let (mut errors, mut failures, mut has_start) = (Vec::new(), BTreeMap::new(), true);
         for (section, error) in refused {
             match section {
@@ -77,6 +77,15 @@ impl LxcDriver {
         }
         errors.extend(self.change_limits(guest, &held, &mut parts));
         errors.extend(self.offer_api(guest).err());
+        let (removed, added) = changes(&held.devices, &parts.devices);
+        let has_same_devices = removed.is_empty() && added.is_empty() && failures.is_empty();
+        // A device is kept by its name if its change fails. Without a name, the guest would lose it.
+        if held.has_unnamed_devices() && !has_same_devices {
+            let detail = "the container was started by an earlier release: restart it to change its devices".to_owned();
+            errors.push(Error::Step { id: guest.id, doing: CHANGE, detail, source: None });
+            parts.devices = held.devices;
+            return Ok(Some(Outcome { config: parts.text(), has_start, failure: Error::of_changes(guest.id, errors) }));
+        }
         let changed = self.change_devices(&running, (held, &mut parts), failures).await?;
         let Some(failures) = changed else { return Ok(None) };
         errors.extend(failures.into_iter().map(|(name, failure)| failure.into_error(guest.id, &name)));

@@ -30,7 +30,7 @@ use serde_json::json;
 
 use super::vm_record::VmRecord;
 use super::{QemuDriver, qmp_error};
-use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged, VHOST};
+use crate::hardware::{self, Device, Devices, FileSystem, Plugged, VHOST};
 use crate::passthrough::{self, HostDevice, Owner};
 use crate::qmp::{
     BlockdevDel, ChardevAdd, ChardevRemove, DeviceAdd, Getfd, NetdevAdd, NetdevDel, Qmp, QmpError, QomList,
@@ -87,7 +87,7 @@ impl QemuDriver {
                     .change(&wanted, &unknown)
                     .await
             }
-            None => check_unlisted(&directory, &wanted).map(|()| Failures::new()),
+            None => Err("the devices of the running VM are not recorded: restart it to apply the change".into()),
         };
         // Also after an error: some may have changed.
         errors.extend(self.record_devices(id).await.err());
@@ -128,36 +128,6 @@ pub(super) fn usb_filters(vm: &Vm) -> BTreeMap<String, UsbFilter> {
 async fn names(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
     let found = qmp.run(&QomList { path: "/machine/peripheral" }).await?;
     Ok(found.into_iter().map(|object| object.name).collect())
-}
-
-/// A VM from before devices were listed keeps those that it was started with.
-fn check_unlisted(directory: &Directory, wanted: &[Device]) -> Result<(), BoxError> {
-    let pid = process_of(directory).ok_or("QEMU's process is gone")?.pid;
-    let command = std::fs::read(format!("/proc/{pid}/cmdline"))?;
-    let follows = |device: &Device| match device {
-        Device::Interface(Interface { host_name, bridge: Some(bridge), .. }) => {
-            let master = std::fs::read_link(format!("/sys/class/net/{host_name}/master"));
-            master.is_ok_and(|master| master.ends_with(bridge))
-        }
-        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => true,
-    };
-    if has_all(&String::from_utf8_lossy(&command), wanted) && wanted.iter().all(follows) {
-        Ok(())
-    } else {
-        Err("the VM was started by an earlier release: device changes apply at its next start".into())
-    }
-}
-
-/// Whether a command of an earlier release starts a VM with exactly these devices. The first is the root disk,
-/// which stays.
-fn has_all(command: &str, wanted: &[Device]) -> bool {
-    let count: usize = [r#""id":"dev-nic"#, r#""id":"dev-incus_"#].iter().map(|id| command.matches(*id).count()).sum();
-    let has = |device: &Device| match device {
-        Device::Interface(interface) => command.contains(&interface.mac.to_string()),
-        Device::Drive(drive) => command.contains(&json!(drive.path.to_string_lossy()).to_string()),
-        Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => false,
-    };
-    count == wanted.len() && wanted.iter().skip(1).all(has)
 }
 
 /// The devices of one running VM, and the means to change them.

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
 use super::*;
-use crate::hardware::Drive;
+use crate::hardware::{Drive, Interface};
 
 const LIMIT: Duration = Duration::from_secs(5);
 
@@ -384,26 +384,4 @@ async fn limits_are_written_down_once_they_hold() {
     fake.lock().unwrap().refuses = None;
     bed.change(&fake, Devices { plugged: bed.listed(), ..devices }, &[&wanted]).await.unwrap();
     assert_eq!(bed.listed()[1].device, wanted[1]);
-}
-
-#[test]
-fn an_unlisted_vm_has_what_its_command_names() {
-    let bed = Bed::new();
-    let [root, data] = [bed.drive("root", "a"), bed.drive("data", "b")];
-    let eth0 = interface("eth0", "00:16:3e:00:00:01");
-    let file = bed.root.path().join("b");
-    let command = format!(
-        r#"{{"filename":"/old/a"}} {{"id":"dev-incus_root","lun":1}} {{"filename":"{}"}} {{"id":"dev-incus_data","lun":2}}
-           {{"id":"dev-nic0","mac":"00:16:3e:00:00:01","netdev":"nic0"}}"#,
-        file.display()
-    );
-    assert!(has_all(&command, &[root.clone(), data.clone(), eth0.clone()]));
-    for other in [
-        vec![root.clone(), data.clone()],
-        vec![root.clone(), bed.drive("data", "c"), eth0.clone()],
-        vec![root.clone(), data.clone(), interface("eth0", "00:16:3e:00:00:09")],
-        vec![root, data, eth0.clone(), eth0],
-    ] {
-        assert!(!has_all(&command, &other), "{other:?}");
-    }
 }
