@@ -50,14 +50,9 @@ pub(crate) async fn reached(cluster: &dyn Cluster, version: Version, limit: Dura
     tokio::time::timeout(limit, caught_up).await.is_ok()
 }
 
-/// Waits until this member has applied what another member had applied when it responded. Members of older releases do
-/// not report their version: a quorum provides one that is recent enough.
-pub(crate) async fn catch_up(cluster: &dyn Cluster, reported: Option<Version>) {
-    let done = match reported {
-        Some(version) => reached(cluster, version, LIMIT).await,
-        None => tokio::time::timeout(LIMIT, cluster.linearizable()).await.is_ok_and(|read| read.is_ok()),
-    };
-    if !done {
+/// Waits until this member has applied what another member had applied when it responded.
+pub(crate) async fn catch_up(cluster: &dyn Cluster, version: Version) {
+    if !reached(cluster, version, LIMIT).await {
         tracing::warn!("a change made through another member is not visible here yet");
     }
 }

@@ -58,7 +58,9 @@ impl Forwarder {
     pub(crate) async fn send_and_catch_up(&self, who: &Identity, node: NodeId, mut request: Request) -> Reply {
         request.headers_mut().insert(APPLIED, HeaderValue::from_static("?"));
         let (response, version) = self.exchange(who, node, request).await?;
-        if response.status().is_success() {
+        if let Some(version) = version
+            && response.status().is_success()
+        {
             applied::catch_up(&*self.tasks.cluster, version).await;
         }
         Ok(response)

@@ -250,8 +250,7 @@ impl Relay {
     }
 }
 
-/// Returns the message that reports this member's applied version to another member's relay. Relays of older releases
-/// ignore it.
+/// Returns the message that reports this member's applied version to another member's relay.
 pub(crate) fn version_message(version: Version) -> Bytes {
     Bytes::copy_from_slice(&version.0.to_be_bytes())
 }

@@ -94,8 +94,10 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
     let mut request = Request::from_parts(head, body);
     let view = api.latest();
     let origin = request.extensions().get::<Origin>();
-    if who.seen.checked_at.is_some_and(|version| view.version < version) {
-        crate::applied::catch_up(&*api.tasks.cluster, who.seen.checked_at).await;
+    if let Some(version) = who.seen.checked_at
+        && view.version < version
+    {
+        crate::applied::catch_up(&*api.tasks.cluster, version).await;
     }
     let view = api.latest();
     let who = who.admitted(rules.need, &view);

@@ -84,8 +84,7 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: 
 /// Transport for VMs of other members.
 #[async_trait]
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
-    /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none, or if its owner runs an
-    /// earlier release, which cannot report it.
+    /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none.
     async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
 
     /// Asks the source for the VM's description.
@@ -94,8 +93,7 @@ pub trait VmTransport: Send + Sync + std::fmt::Debug {
     /// [`StepError::Refused`] if it cannot be moved while it runs.
     async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
 
-    /// Asks the source for the rounds in which it copies disk changes of an outgoing VM. `None` if it does not answer,
-    /// or runs an earlier release, which copies them only once the VM is paused.
+    /// Asks the source for the rounds in which it copies disk changes of an outgoing VM. `None` if it does not answer.
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds>;
 
     /// Connects to the source's engine.

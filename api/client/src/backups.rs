@@ -119,9 +119,9 @@ impl Client {
         names: (Option<&str>, Option<&str>),
         progress: Progress,
     ) -> Result<Operation> {
-        // An earlier release would take the body for one file.
+        // Incus and LXD would take the body for one file.
         if !self.server().await?.value.api_extensions.iter().any(|name| name == "backup_import_volumes") {
-            let why = "the server cannot import volumes with an instance: upgrade it, or use --without-volumes";
+            let why = "the server cannot import volumes with an instance: use --without-volumes";
             return Err(Error::Invalid(why.into()));
         }
         let (mut body, mut lengths) = (Builder::new(), Vec::new());

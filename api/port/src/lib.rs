@@ -98,13 +98,9 @@ pub struct LiveInterface {
     pub bytes_sent: u64,
     pub packets_received: u64,
     pub packets_sent: u64,
-    #[serde(default)]
     pub errors_received: u64,
-    #[serde(default)]
     pub errors_sent: u64,
-    #[serde(default)]
     pub dropped_received: u64,
-    #[serde(default)]
     pub dropped_sent: u64,
 }
 
@@ -173,44 +169,34 @@ pub struct LiveState {
     pub cpu_user_ns: u64,
     pub cpu_system_ns: u64,
     /// Time for which the CPUs of a virtual machine waited for one of the host.
-    #[serde(default)]
     pub steal_ns: u64,
     /// What the guest itself says about its CPUs; empty if it says nothing.
-    #[serde(default)]
     pub cpu_times: Vec<LiveCpuTime>,
     pub memory: u64,
     pub memory_peak: u64,
     pub memory_total: u64,
     pub swap: u64,
     /// Bytes of memory by use, under the kernel's names.
-    #[serde(default)]
     pub memory_parts: BTreeMap<String, u64>,
     /// Bytes that nothing uses and that programs can get, if the guest says so.
-    #[serde(default)]
     pub memory_free: Option<(u64, u64)>,
     /// Number of processes; 0 if unknown.
     pub processes: u64,
     pub oom_kills: u64,
     /// CPUs that the guest may use; 0 if unknown.
-    #[serde(default)]
     pub cpus: u32,
     /// Nanoseconds of CPU time per second that a quota allows, if there is one.
-    #[serde(default)]
     pub cpu_quota_ns: Option<u64>,
     /// Bytes used on the root volume, and its limit (0 for none).
     pub disk_used: u64,
     pub disk_total: u64,
     /// I/O by block device of the host, or by disk of a virtual machine; empty if not counted.
-    #[serde(default)]
     pub disks: BTreeMap<String, LiveDisk>,
     /// If the guest reports them.
-    #[serde(default)]
     pub file_systems: Vec<LiveFileSystem>,
     pub interfaces: Vec<LiveInterface>,
-    #[serde(default)]
     pub downtime: Downtime,
-    /// Averages of about the last 10 seconds; `None` before the second sample, and from members of earlier releases.
-    #[serde(default)]
+    /// Averages of about the last 10 seconds; `None` before the second sample.
     pub rates: Option<rates::Rates>,
 }
 

@@ -1,7 +1,6 @@
 //! A member that applies changes later than the others: clients that talk only to this member still find what they
 //! changed, whichever member made the change.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -43,20 +42,15 @@ async fn a_change_made_by_the_leader_is_visible_here_at_once() {
     let objects = objects(&world).await;
     world.nodes[1].cluster.linearizable().await.unwrap();
     let late = &world.nodes[1].client;
-    for old in [false, true] {
-        world.peers.old.store(old, Ordering::SeqCst);
-        for (path, field) in &objects {
-            let text = format!("old: {old}");
-            let wanted = if *field == "properties" { json!({"os": text}) } else { json!(text) };
-            let changed = late.patch(path, json!({*field: wanted})).await;
-            changed.ok();
-            assert_eq!(changed.header("x-basalt-applied"), "", "clients do not see it");
-            assert_eq!(late.get(path).await.ok()[*field], wanted, "{path}");
-        }
-        let address = if old { "192.0.2.1" } else { "192.0.2.2" };
-        late.patch("/1.0", json!({"config": {"core.dns_address": address}})).await.ok();
-        assert_eq!(late.get("/1.0").await.ok()["config"]["core.dns_address"], address);
+    for (path, field) in &objects {
+        let wanted = if *field == "properties" { json!({"os": "changed"}) } else { json!("changed") };
+        let changed = late.patch(path, json!({*field: wanted})).await;
+        changed.ok();
+        assert_eq!(changed.header("x-basalt-applied"), "", "clients do not see it");
+        assert_eq!(late.get(path).await.ok()[*field], wanted, "{path}");
     }
+    late.patch("/1.0", json!({"config": {"core.dns_address": "192.0.2.2"}})).await.ok();
+    assert_eq!(late.get("/1.0").await.ok()["config"]["core.dns_address"], "192.0.2.2");
 }
 
 #[tokio::test]

@@ -47,8 +47,6 @@ use crate::world::{LocalCluster, member};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RouterPeers {
     routers: Arc<Mutex<BTreeMap<NodeId, Router>>>,
-    /// Whether members behave like those of older releases, which do not report their applied version.
-    pub(crate) old: Arc<AtomicBool>,
     me: NodeId,
 }
 
@@ -69,10 +67,7 @@ impl RouterPeers {
 
 #[async_trait]
 impl Peers for RouterPeers {
-    async fn forward(&self, node: NodeId, mut request: http::Request<Body>) -> Result<http::Response<Body>, PortError> {
-        if self.old.load(Ordering::SeqCst) {
-            request.headers_mut().remove("x-basalt-applied");
-        }
+    async fn forward(&self, node: NodeId, request: http::Request<Body>) -> Result<http::Response<Body>, PortError> {
         let gone = || PortError::Unavailable(format!("member {node} cannot be reached"));
         let router = self.routers.lock().unwrap().get(&node).cloned().ok_or_else(gone)?;
         let fingerprint = Fingerprint::new(format!("{:064x}", self.me.0)).unwrap();

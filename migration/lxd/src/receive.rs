@@ -236,7 +236,7 @@ impl Content {
         let lost = tokio::select! {
             fetched = &mut fetched => {
                 fetched?;
-                // A source of an earlier release fails unless it gets the end of the stream. The volume is complete anyway.
+                // The source gets the end of the stream, if it is still there. The volume is complete anyway.
                 drop(link.open().await);
                 let _ = tokio::time::timeout(LINGER, carry).await;
                 return Ok(());

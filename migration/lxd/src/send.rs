@@ -228,7 +228,7 @@ async fn supervised(
         verdict = header::verdict(control) => verdict.map_err(lost)?,
     };
     judged(answer, verdict)?;
-    // Basalt confirms only what it has stored. Earlier releases may never end their half of the session.
+    // Basalt confirms only what it has stored, so the end of the session adds nothing.
     if answer.session.is_some() {
         return Ok(());
     }

@@ -34,7 +34,6 @@ pub struct Request {
     /// Epoch under which that member owns it.
     pub epoch: Epoch,
     /// The target's epoch, for a move.
-    #[serde(default)]
     pub target_epoch: Option<Epoch>,
     /// The volume that the receiver makes or refreshes.
     pub to: VolumeId,
@@ -45,7 +44,6 @@ pub struct Request {
     /// States that the receiver has.
     pub have: Vec<Guid>,
     /// States of the copy that the volume takes the place of. If that fails, the copy has to follow from one of them.
-    #[serde(default)]
     pub replaces: Vec<Guid>,
     /// Whether the receiver has content that it can describe.
     pub describes: bool,
@@ -54,7 +52,6 @@ pub struct Request {
     /// Id for the last state, if it comes as a native stream.
     pub last: SnapshotId,
     /// Most bytes per second.
-    #[serde(default)]
     pub rate: Option<u64>,
 }
 
@@ -86,7 +83,6 @@ pub(crate) struct Offer {
     /// Approximate number of bytes to process.
     pub(crate) bytes: u64,
     /// Whether the sender keeps the last state, as the base for the next round of a move.
-    #[serde(default)]
     pub(crate) keeps: bool,
 }
 

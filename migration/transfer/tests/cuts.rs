@@ -17,7 +17,7 @@ use basalt_storage::{
 };
 use basalt_transfer::{Connection, Error, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use uuid::Uuid;
 
 use link::Faulty;
@@ -221,7 +221,7 @@ async fn a_refresh_sends_only_what_differs() {
     assert_eq!(far.notes(), 0);
 }
 
-/// The way of a receiver that does not ask for compressed chunks, as those of earlier releases.
+/// The link of a receiver that does not ask for compressed chunks.
 #[derive(Debug)]
 struct Plain<'a>(&'a Faulty);
 

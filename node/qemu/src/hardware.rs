@@ -46,7 +46,7 @@ use arguments::{Arguments, escape, memory_backend, words};
 pub(crate) use basalt_vm::process::user;
 pub(crate) use device::{Device, Plugged};
 pub(crate) use drive::{Drive, REMOTE_NODE, guest_name};
-pub(crate) use features::{HostCpu, is_enlightenment};
+pub(crate) use features::HostCpu;
 pub(crate) use file_system::FileSystem;
 pub(crate) use headroom::{Headroom, MORE_MEMORY, processor_slots, processor_slots_here};
 pub(crate) use interface::Interface;

@@ -42,8 +42,7 @@ pub fn routes(pools: Arc<Pools>) -> Router {
     Router::new().route(super::TRANSFERS, get(all)).route(super::ROUNDS, get(rounds)).with_state(pools)
 }
 
-/// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer, as a member of
-/// an earlier release.
+/// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer.
 pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -> Option<Rounds> {
     let reported = peers.get_json::<Counted>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
     let counted = reported.into_iter().find(|(reported, _)| *reported == volume);
@@ -65,7 +64,6 @@ impl Transfers for PeerTransfers {
         if node == self.cluster.standing().me {
             return self.pools.transfers.all().remove(&volume);
         }
-        // A member of an earlier release does not report this.
         let reported = self.peers.get_json::<Reported>(node, super::TRANSFERS, DEADLINE).await.ok()?;
         let (_, (done, total, took)) = reported.into_iter().find(|(reported, _)| *reported == volume)?;
         Some(Transfer { done, total, took: Duration::from_millis(took) })

@@ -25,7 +25,7 @@ use super::{transfers, upgrade};
 
 /// Name of the protocol that follows the upgrade.
 const PROTOCOL: &str = "basalt-machine";
-/// Last part of the address of a VM's hardware. Members of an earlier release take it for an unknown [`Line`].
+/// Last part of the address of a VM's hardware.
 const HARDWARE: &str = "hardware";
 /// Longest description or refusal, in bytes.
 const LONGEST: usize = 1 << 20;
@@ -108,7 +108,7 @@ impl PeerVms {
         let text = String::from_utf8_lossy(&text).into_owned();
         match status {
             StatusCode::OK => Ok(Some(text)),
-            StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => Ok(None),
+            StatusCode::NO_CONTENT => Ok(None),
             StatusCode::CONFLICT => Err(StepError::Refused(text)),
             _ => Err(StepError::PeerGone(format!("member {owner} answered {status}: {text}"))),
         }

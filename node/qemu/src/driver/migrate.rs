@@ -40,7 +40,7 @@ use super::limits::{count_processors, has_grown};
 use super::recorded::READ;
 use super::vm_record::VmRecord;
 use super::{QemuDriver, qmp_error};
-use crate::hardware::{Device, Devices, Drive, Processor, Recorded, guest_name, is_enlightenment};
+use crate::hardware::{Device, Devices, Drive, Processor, Recorded, guest_name};
 use crate::probe::{self, Version};
 use crate::qmp::{
     AnnounceSelf, BlockDirtyBitmapAdd, BlockDirtyBitmapRemove, Cont, Migration, QomGet, QueryKvm, QueryMigrate,
@@ -241,9 +241,6 @@ impl QemuDriver {
             (Some(own), Some(here)) => Some(own.on(&here)),
             (_, here) => here,
         };
-        // A member of an earlier release would resume it without them.
-        let enlightenments = found.vm.cpu.iter().flat_map(|cpu| &cpu.features).filter(|name| is_enlightenment(name));
-        let processor = processor.map(|processor| processor.needing(enlightenments));
         // Its host may have loaded the kernel's module since then.
         let vsock = if is_own { PROGRAM.to_owned() } else { found.vsock };
         Ok(Description { processor, vsock, ..found })

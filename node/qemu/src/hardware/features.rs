@@ -36,7 +36,7 @@ pub(crate) struct HostCpu {
     pub(crate) names: BTreeSet<String>,
 }
 
-pub(crate) fn is_enlightenment(feature: &str) -> bool {
+fn is_enlightenment(feature: &str) -> bool {
     HYPER_V.contains(&feature)
 }
 

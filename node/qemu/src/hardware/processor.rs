@@ -4,8 +4,8 @@
 //! sees no features beyond that model's: its operating system stays activated, and the VM can be live-migrated back.
 //! `features` chooses among them at each boot.
 //!
-//! Earlier releases know only the flags of `/proc/cpuinfo`. These stay in the record for such members, and for the VMs
-//! that they have started.
+//! The record also has the flags of `/proc/cpuinfo`. They alone describe a VM, or its saved memory, without recorded
+//! features.
 
 use std::collections::BTreeSet;
 
@@ -121,12 +121,6 @@ impl Processor {
     pub(crate) fn has_feature(&self, name: &str) -> bool {
         self.features.as_ref().is_none_or(|own| own.contains(name))
             || COMMON.iter().any(|flag| letters(flag) == letters(name))
-    }
-
-    /// Adds flags that no kernel shows. A member of an earlier release then refuses the VM, and names them.
-    pub(crate) fn needing<'a>(mut self, flags: impl Iterator<Item = &'a String>) -> Self {
-        self.flags.extend(flags.cloned());
-        self
     }
 
     /// What a VM with this processor has of it on a host with the one `here`.

@@ -106,7 +106,7 @@ async fn send(
         name: name.to_owned(),
         migration: true,
         instance_only: how.instance_only,
-        // Older servers know it by this name.
+        // Older LXD servers know it by this name.
         container_only: how.instance_only,
         ..Rename::default()
     };

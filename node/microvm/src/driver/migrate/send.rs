@@ -108,7 +108,7 @@ impl Outgoing {
     /// Throttles the guest until this is dropped. The monitor keeps nothing of it, so a killed agent leaves no slow guest.
     async fn throttle(&self, mut stall: watch::Receiver<Option<u16>>) -> Infallible {
         while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall) {
-            // A monitor of an earlier release refuses the request. The migration can still succeed, with a longer pause.
+            // Without throttling, the migration can still succeed, with a longer pause.
             if let Err(error) = self.monitor.notify(SEND, Request::Stall { milliseconds }).await {
                 tracing::warn!(instance = %self.monitor.id, error = chain(&error), "cannot throttle the guest");
                 break;
