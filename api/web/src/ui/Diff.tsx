@@ -18,7 +18,7 @@ function compare(old: string[], next: string[]): Line[] {
     }
   }
   const lines: Line[] = [];
-  for (let i = 0, j = 0; i < old.length || j < next.length; ) {
+  for (let i = 0, j = 0; i < old.length || j < next.length;) {
     const removed = j === next.length || (i < old.length && at(i + 1, j) >= at(i, j + 1));
     const sign = old[i] === next[j] ? " " : removed ? "-" : "+";
     lines.push({ sign, text: (sign === "+" ? next[j] : old[i]) ?? "" });
