@@ -150,7 +150,7 @@ pub fn agree(bed: &Testbed, within: Duration) -> Result<()> {
 
 fn compare(bed: &Testbed) -> Result<()> {
     let instances = bed.leader()?.api().instances()?;
-    // Their directories look like those of instances. Earlier releases have none, and some clusters no such pool.
+    // Their directories look like those of instances. Some clusters have no such pool.
     let volumes = bed.leader()?.api().get("/1.0/storage-pools/default/volumes/custom?recursion=1").unwrap_or_default();
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     for node in &bed.nodes {

@@ -1,4 +1,4 @@
-//! Programs of earlier releases, to be run beside the present ones.
+//! Programs of the previous release, to be run beside the present ones.
 //!
 //! They are too large for the repository. `BASALT_RELEASES` names a directory that has release builds of them, as
 //! `REVISION/PROGRAM.zst`. Without it they are built from their commit. Either happens once, into `releases` in cargo's
@@ -10,10 +10,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host;
 
+/// The revision of release 0.1.0, the only one whose members can run beside this build.
+pub const PREVIOUS: &str = "62dc527";
+
 const PROGRAMS: [&str; 2] = ["basaltd", "basalt"];
 
-/// Replaces the profiles of every release in a build for tests. With equal settings, the releases share the builds of
-/// their dependencies.
+/// Replaces the profiles of the release in a build for tests, which then takes less time and space.
 const CHEAP_PROFILE: &str = r#"
 [profile.dev]
 debug = false
@@ -54,7 +56,7 @@ fn provide(revision: &str, profile: Profile) -> Result<PathBuf> {
     if profile == Profile::Dev && packed.is_none() && !directory.exists() {
         directory = releases.join(format!("{revision}-dev"));
     }
-    // The directory appears in one step, so this needs no lock, and does not wait for the build of another release.
+    // The directory appears in one step, so this needs no lock.
     if is_complete(&directory) {
         return Ok(directory);
     }

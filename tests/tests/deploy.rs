@@ -155,8 +155,9 @@ fn site_may_be_killed_from_change_4() {
 
 #[test]
 #[ignore = "make deep"]
-fn upgrade_takes_the_first_release_to_the_packages() {
+fn upgrade_takes_the_previous_release_to_the_packages() {
     require!(missing());
-    let (release, later) = (release::programs("5699558").unwrap(), build("99"));
+    let release = release::programs(release::PREVIOUS).unwrap();
+    let later = build("99");
     run("upgrade.sh", "cluster", &[("RELEASE", release.as_os_str()), ("LATER", later.path().as_os_str())]);
 }

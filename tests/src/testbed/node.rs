@@ -139,8 +139,7 @@ impl Node {
         if self.fake {
             line.extend(["--driver".into(), "fake".into()]);
         }
-        // Earlier releases do not know the option.
-        if let Some(console) = programs::console().ok().filter(|_| self.program("basaltd") == programs::basaltd()) {
+        if let Ok(console) = programs::console() {
             line.extend(["--web-dir".into(), console.display().to_string()]);
         }
         line.extend(self.arguments.iter().cloned());

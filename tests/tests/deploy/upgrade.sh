@@ -1,5 +1,5 @@
 #!/bin/bash
-# The playbook upgrade takes three members from the first release, installed by hand, to the packages, and on to later ones.
+# The playbook upgrade takes three members from the previous release, installed by hand, to the packages, and on to later ones.
 # RELEASE is the folder with the programs of that release, and LATER one like DEBS with a higher version.
 . "$(dirname "$0")/controller.sh"
 
@@ -7,7 +7,6 @@ step "the release runs a container on each member"
 for name in m1 m2 m3; do
     create_host $name
     install "$RELEASE"/{basalt,basaltd} "$(root_of $name)/usr/local/bin"
-    # As its manual had it.
     cat >"$(root_of $name)/etc/systemd/system/basaltd.service" <<END
 [Service]
 Type=notify
@@ -18,7 +17,7 @@ Delegate=yes
 [Install]
 WantedBy=multi-user.target
 END
-    on $name 'apt-get -qq update && apt-get -qqy --no-install-recommends install lxc dnsmasq-base netbase nftables busybox-static
+    on $name 'apt-get -qq update && apt-get -qqy --no-install-recommends install lxc dnsmasq-base netbase nftables rsync squashfs-tools busybox-static
         systemctl enable --now basaltd' >"$WORK/apt" 2>&1
 done
 on m1 'basalt -q init --auto --name m1 --address 10.99.0.1:8443 --storage-driver dir'

@@ -1,30 +1,28 @@
-//! The commands, aliases and flags of every release still exist.
+//! The commands, aliases and flags of the previous release still exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use basalt_tests::testbed;
+use basalt_tests::{release, testbed};
 
-use super::RELEASES;
+use super::release_file;
 
-#[derive(Default)]
+/// Flags of every command.
+const GLOBAL_FLAGS: [&str; 7] = ["--debug", "--help", "--project", "--quiet", "--remote", "-h", "-q"];
+
 struct Promised {
     aliases: BTreeSet<String>,
     flags: BTreeSet<String>,
 }
 
-/// The commands of all releases, merged: the client is started once for each.
 fn promised() -> BTreeMap<String, Promised> {
-    let mut all = BTreeMap::<String, Promised>::new();
-    for release in RELEASES {
-        for line in std::fs::read_to_string(release.file("commands.txt")).unwrap().lines() {
-            let (names, flags) = line.split_at(line.find(" -").unwrap_or(line.len()));
-            let mut names = names.split('|').map(str::to_owned);
-            let command = all.entry(names.next().unwrap()).or_default();
-            command.aliases.extend(names);
-            let flags = flags.split_whitespace().chain(release.global_flags.iter().copied());
-            command.flags.extend(flags.map(str::to_owned));
-        }
+    let mut all = BTreeMap::new();
+    for line in std::fs::read_to_string(release_file(release::PREVIOUS, "commands.txt")).unwrap().lines() {
+        let (names, flags) = line.split_at(line.find(" -").unwrap_or(line.len()));
+        let mut names = names.split('|').map(str::to_owned);
+        let name = names.next().unwrap();
+        let flags = flags.split_whitespace().chain(GLOBAL_FLAGS).map(str::to_owned).collect();
+        all.insert(name, Promised { aliases: names.collect(), flags });
     }
     all
 }
@@ -39,7 +37,7 @@ fn help(words: &[&str]) -> (bool, String) {
 #[test]
 fn every_command_and_flag_is_still_there() {
     let (all, mut gone) = (promised(), Vec::new());
-    assert!(all.len() > 200, "{}", all.len());
+    assert!(all.len() > 400, "{}", all.len());
     for (name, Promised { aliases, flags }) in &all {
         let command: Vec<&str> = name.split_whitespace().collect();
         let outer = &command[..command.len().saturating_sub(1)];

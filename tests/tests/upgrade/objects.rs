@@ -1,4 +1,4 @@
-//! What release 05a1929 was the first to store: storage volumes, a VM and scheduled backups.
+//! The storage volumes, the VM and the scheduled backups in the stored states.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -9,25 +9,80 @@ use basalt_tests::{facility, host, require, wait};
 use serde_json::Value;
 
 use super::files::{Links, has_files};
-use super::from_05a1929::RELEASE;
 use super::sample::{Place, Sample, pool, unpack};
 use super::stored::still_says;
-use super::{SOON, text};
+use super::{Release, SOON, from_05a1929, from_62dc527, text};
 
-/// Paths in the pool.
-const VM: &str = "instances/01a2b4a4-b0c2-7188-a35e-a98a10a379e8";
-const VM_SNAPSHOT: &str = "snapshots/01a2b4a4-b0c2-7188-a35e-a98a10a379e8/01a2b4a5-07b2-751a-9812-27b7b6bc012c";
-const DISK: &str = "instances/01a2b4a4-0837-7303-8c59-d7e12f8ddf79/root.img";
-const CD: &str = "instances/01a2b4a4-127e-71b3-87ba-dbb4c93c2365/root.iso";
+/// The objects in the stored state of a release. Paths are relative to the pool.
+struct Objects {
+    release: &'static Release,
+    vm: &'static str,
+    vm_snapshot: &'static str,
+    disk: &'static str,
+    cd: &'static str,
+    /// The full backup of `c1`, from the time of its snapshot. The newest backup is an increment on it.
+    first_backup: &'static str,
+    /// Whether the backups of `c1` include its volume `data`.
+    backups_include_volume: bool,
+}
+
+const OF_05A1929: Objects = Objects {
+    release: &from_05a1929::RELEASE,
+    vm: "instances/01a2b4a4-b0c2-7188-a35e-a98a10a379e8",
+    vm_snapshot: "snapshots/01a2b4a4-b0c2-7188-a35e-a98a10a379e8/01a2b4a5-07b2-751a-9812-27b7b6bc012c",
+    disk: "instances/01a2b4a4-0837-7303-8c59-d7e12f8ddf79/root.img",
+    cd: "instances/01a2b4a4-127e-71b3-87ba-dbb4c93c2365/root.iso",
+    first_backup: "c1/20261226-231646",
+    backups_include_volume: false,
+};
+
+const OF_62DC527: Objects = Objects {
+    release: &from_62dc527::RELEASE,
+    vm: "instances/01a2e7dc-8a3e-74b7-8227-a94a0f11f98a",
+    vm_snapshot: "snapshots/01a2e7dc-8a3e-74b7-8227-a94a0f11f98a/01a2e7dc-a2d6-76dc-9839-c12f8d1b38e0",
+    disk: "instances/01a2e7dc-79e1-7414-81f2-74cbbd89d352/root.img",
+    cd: "instances/01a2e7dc-7a63-763e-b97d-e0dbbe27c74f/root.iso",
+    first_backup: "c1/20270105-215836",
+    backups_include_volume: true,
+};
+
+#[test]
+#[ignore = "make deep"]
+fn volumes_devices_and_backups_of_05a1929_work() {
+    use_volumes_devices_and_backups(&OF_05A1929);
+}
+
+#[test]
+fn volumes_devices_and_backups_of_62dc527_work() {
+    use_volumes_devices_and_backups(&OF_62DC527);
+}
+
+#[test]
+fn backups_of_05a1929_restore_on_a_new_cluster() {
+    restore_on_a_new_cluster(&OF_05A1929);
+}
+
+#[test]
+fn backups_of_62dc527_restore_on_a_new_cluster() {
+    restore_on_a_new_cluster(&OF_62DC527);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn the_vm_of_05a1929_starts_with_its_hardware_and_data() {
+    start_the_vm(&OF_05A1929);
+}
+
+#[test]
+fn the_vm_of_62dc527_starts_with_its_hardware_and_data() {
+    start_the_vm(&OF_62DC527);
+}
 
 /// Paths in the directory of the VM.
 const ROOT_DISK: &str = "root.img";
 const HARDWARE: &str = "state/hardware.json";
 const VARIABLES: &str = "state/OVMF_VARS_4M.fd";
 const TPM: &str = "state/tpm/tpm2-00.permall";
-
-/// The full backup of `c1`, from the time of its snapshot. The newest backup is an increment on it.
-const FIRST_BACKUP: &str = "c1/20261226-231646";
 
 /// Checks the content and the owner of the only file in a volume.
 fn volume_says(api: &Api, volume: &str, content: &str) {
@@ -37,17 +92,9 @@ fn volume_says(api: &Api, volume: &str, content: &str) {
     assert_eq!([file.header("x-lxd-uid"), file.header("x-lxd-gid")], [Some("1000"); 2], "{volume}");
 }
 
-/// Compares an instance with the container or snapshot `original` of the stored state, where `/root/file` has `content`.
-fn is_like(api: &Api, instance: &str, unpacked: &Path, (original, content): (&str, &str)) {
-    let (_, directory) = RELEASE.containers.iter().find(|(name, _)| *name == original).unwrap();
-    assert_eq!(api.read_file(instance, "/root/file").unwrap().trim_end(), content, "{instance}");
-    has_files(api, instance, &pool(unpacked).join(directory).join("rootfs"), Links::OneForEachTarget);
-}
-
-#[test]
-fn volumes_devices_and_backups_work() {
+fn use_volumes_devices_and_backups(objects: &Objects) {
     require!(facility::containers());
-    let sample = Sample::open(&RELEASE, Place::Moved);
+    let sample = Sample::open(objects.release, Place::Moved);
     let api = &sample.api;
     sample.basalt("start c1");
     assert_eq!(sample.basalt("exec c1 -- cat /root/file /srv/file"), "changed\nchanged\n");
@@ -72,26 +119,38 @@ fn volumes_devices_and_backups_work() {
     assert_eq!(api.read_file("today", "/etc/passwd").unwrap(), api.read_file("c1", "/etc/passwd").unwrap());
 }
 
-#[test]
-fn backups_restore_on_a_new_cluster() {
+fn restore_on_a_new_cluster(objects: &Objects) {
     require!(facility::containers());
     let keys = tempfile::tempdir().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), text(keys.path()).to_owned()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::real(1) }).unwrap();
     let (node, api) = (&bed.nodes[0], &bed.nodes[0].api());
     let basalt = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap();
-    let unpacked = unpack(&RELEASE, &bed, "sample");
+    let unpacked = unpack(objects.release, &bed, "sample");
     std::fs::copy(unpacked.join("keys/nas.key"), keys.path().join("nas.key")).unwrap();
     basalt(&format!("backup target create nas dir path={}", text(&unpacked.join("backups"))));
 
-    basalt("backup restore nas default/data");
-    volume_says(api, "data", "kept");
+    // Compares an instance with the container or snapshot `original` of the stored state, where `/root/file` has `content`.
+    let is_like = |instance: &str, original: &str, content: &str| {
+        let (_, directory) = objects.release.containers.iter().find(|(name, _)| *name == original).unwrap();
+        assert_eq!(api.read_file(instance, "/root/file").unwrap().trim_end(), content, "{instance}");
+        has_files(api, instance, &pool(&unpacked).join(directory).join("rootfs"), Links::OneForEachTarget);
+    };
+
+    let volume = if objects.backups_include_volume { "separate" } else { "data" };
+    basalt(&format!("backup restore nas default/data {volume}"));
+    volume_says(api, volume, "kept");
     basalt("backup restore nas c1");
-    is_like(api, "c1", &unpacked, ("c1", "changed"));
-    basalt(&format!("backup restore nas {FIRST_BACKUP} first"));
-    is_like(api, "first", &unpacked, ("c1/s1", "kept"));
+    is_like("c1", "c1", "changed");
+    basalt(&format!("backup restore nas {} first", objects.first_backup));
+    is_like("first", "c1/s1", "kept");
     basalt("start c1");
-    assert_eq!(basalt("exec c1 -- cat /root/file /srv/file"), "changed\nkept\n");
+    if objects.backups_include_volume {
+        assert_eq!(basalt("exec c1 -- cat /root/file /srv/file"), "changed\nchanged\n");
+        volume_says(api, "first-data", "kept");
+    } else {
+        assert_eq!(basalt("exec c1 -- cat /root/file /srv/file"), "changed\nkept\n");
+    }
 }
 
 fn missing_for_the_vm() -> facility::Missing {
@@ -102,19 +161,26 @@ fn missing_for_the_vm() -> facility::Missing {
 }
 
 /// The VM has no system, so its data is judged by the files that QEMU is given.
-#[test]
-fn the_vm_starts_with_its_hardware_and_data() {
+fn start_the_vm(objects: &Objects) {
     require!(missing_for_the_vm());
-    let sample = Sample::open(&RELEASE, Place::Moved);
+    let sample = Sample::open(objects.release, Place::Moved);
     let (used, stored) = (pool(&sample.used), pool(&sample.reference));
     let read = |path: &Path| std::fs::read(path).unwrap();
     let has_data_of = |original: &str| {
         for name in [ROOT_DISK, HARDWARE, VARIABLES, TPM] {
-            assert!(read(&used.join(VM).join(name)) == read(&stored.join(original).join(name)), "{name} of {original}");
+            assert!(
+                read(&used.join(objects.vm).join(name)) == read(&stored.join(original).join(name)),
+                "{name} of {original}"
+            );
         }
     };
-    has_data_of(VM);
-    let files = [used.join(VM).join(ROOT_DISK), used.join(VM).join(VARIABLES), used.join(DISK), used.join(CD)];
+    has_data_of(objects.vm);
+    let files = [
+        used.join(objects.vm).join(ROOT_DISK),
+        used.join(objects.vm).join(VARIABLES),
+        used.join(objects.disk),
+        used.join(objects.cd),
+    ];
     // An open file keeps its inode from being reused by a replacement.
     let held = files.each_ref().map(|file| std::fs::File::open(file).unwrap());
 
@@ -124,7 +190,7 @@ fn the_vm_starts_with_its_hardware_and_data() {
     let open = std::fs::read_dir(format!("{process}/fd")).unwrap().filter_map(|fd| fd.ok()?.path().metadata().ok());
     let open: Vec<(u64, u64)> = open.map(|file| (file.dev(), file.ino())).collect();
     // swtpm keeps the state in its working directory.
-    let tpm = used.join(VM).join("state/tpm").canonicalize().unwrap();
+    let tpm = used.join(objects.vm).join("state/tpm").canonicalize().unwrap();
     let has_tpm = |pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|directory| directory == tpm);
     assert!(host::pids().into_iter().any(has_tpm), "no program emulates the TPM in {}", tpm.display());
     sample.basalt("stop v1 --force");
@@ -135,15 +201,15 @@ fn the_vm_starts_with_its_hardware_and_data() {
     for wanted in ["pc-q35-10.0", "OVMF_CODE_4M.fd", "-tpmdev"] {
         assert!(arguments.contains(wanted), "{wanted}: {arguments}");
     }
-    let hardware = |pool: &Path| serde_json::from_slice::<Value>(&read(&pool.join(VM).join(HARDWARE))).unwrap();
+    let hardware = |pool: &Path| serde_json::from_slice::<Value>(&read(&pool.join(objects.vm).join(HARDWARE))).unwrap();
     let (before, now) = (hardware(&stored), hardware(&used));
     assert!(still_says(&before["places"], &now["places"]), "before {before}, now {now}");
-    for volume in [DISK, CD] {
+    for volume in [objects.disk, objects.cd] {
         assert!(read(&used.join(volume)) == read(&stored.join(volume)), "{volume}");
     }
 
     // So that the restore has something to undo, even if the firmware has not written anything yet.
-    std::fs::write(used.join(VM).join(VARIABLES), "changed").unwrap();
+    std::fs::write(used.join(objects.vm).join(VARIABLES), "changed").unwrap();
     sample.basalt("snapshot restore v1 s1");
-    has_data_of(VM_SNAPSHOT);
+    has_data_of(objects.vm_snapshot);
 }

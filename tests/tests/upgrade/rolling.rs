@@ -1,16 +1,18 @@
-//! Upgrades a cluster of a release one member at a time, while containers run and a client writes.
+//! Upgrades a cluster of the previous release one member at a time, while clients and guests write.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
-use basalt_tests::api::Api;
-use basalt_tests::load::Load;
 use basalt_tests::testbed::{self, Node, Options, Testbed};
 use basalt_tests::{census, facility, image, migration, require, wait};
 use serde_json::{Value, json};
 
-use super::{Release, SOON, text};
+use super::writes::Writes;
+use super::{CURRENT_LEVEL, PREVIOUS_LEVEL, SOON, feature_level, previous_programs, text};
+
+/// More log entries than a member collects before it writes a snapshot, and purges the log.
+const ENTRIES_FOR_A_SNAPSHOT: usize = 3200;
 
 type Guests = BTreeMap<String, census::Guest>;
 
@@ -21,15 +23,47 @@ fn guests(bed: &Testbed) -> Result<Guests> {
     })
 }
 
-/// Stops the agent, and starts another version of it.
-fn exchange(bed: &Testbed, node: &Node, programs: &Path, before: &Guests) {
+/// Starts the agent of a stopped member from these programs.
+fn start_with(node: &Node, programs: &Path) {
     println!("{} now runs {}", node.name, programs.display());
-    node.stop().unwrap();
     node.install(programs);
     node.start().unwrap();
     node.wait_ready().unwrap();
-    bed.wait_online(bed.nodes.len()).unwrap();
-    assert_eq!(guests(bed).unwrap(), *before, "a container was stopped or started");
+}
+
+/// Stops the agent, and starts another version of it.
+fn exchange(node: &Node, programs: &Path) {
+    node.stop().unwrap();
+    start_with(node, programs);
+}
+
+/// Like [`exchange`], for the leader, which must transfer its leadership before it stops.
+fn exchange_leader(leader: &Node, programs: &Path) {
+    let transfers = || std::fs::read_to_string(leader.log()).unwrap().matches("leadership transferred").count();
+    let before = transfers();
+    leader.stop().unwrap();
+    assert_eq!(transfers(), before + 1, "{} did not transfer its leadership", leader.name);
+    start_with(leader, programs);
+}
+
+/// Makes `winner` the leader by the vote of `voter`, while the third member is down. The voter misses an entry, so it
+/// cannot win itself.
+fn elect(winner: &Node, voter: &Node, third: &Node) {
+    let api = winner.api();
+    voter.stop().unwrap();
+    let election = uuid::Uuid::new_v4().to_string();
+    let change = json!({"config": {"user.election": election}});
+    wait::until("a write without the voter", SOON, || api.run("PATCH", "/1.0", &change).map(Some)).unwrap();
+    third.kill();
+    voter.start().unwrap();
+    voter.wait_ready().unwrap();
+    wait::until_true(&format!("{} follows {}", voter.name, winner.name), SOON, || {
+        let has_entry = voter.api().get("/1.0")?["config"]["user.election"] == election;
+        Ok(has_entry && voter.api().leader()?.as_ref() == Some(&winner.name))
+    })
+    .unwrap();
+    third.start().unwrap();
+    third.wait_ready().unwrap();
 }
 
 /// Typical requests, through `node`: every member must understand everything that is stored and sent for them.
@@ -91,81 +125,143 @@ fn basalt(node: &Node, line: &str) -> String {
     node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
-pub(super) fn upgrade(release: &Release) {
+#[test]
+fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     require!(facility::containers());
-    let Some(released) = release.programs() else { return };
-    let (today, keys) = (testbed::programs(), tempfile::tempdir().unwrap());
-    let mut options = Options { programs: Some(released.clone()), ..Options::real(3) };
-    if release.has_volumes {
-        options.arguments = vec!["--backup-keys".to_owned(), text(keys.path()).to_owned()];
-    }
-    let bed = Testbed::cluster(&options).unwrap();
+    let Some(released) = previous_programs() else { return };
+    let current = testbed::programs();
+    let keys = tempfile::tempdir().unwrap();
+    let arguments = vec!["--backup-keys".to_owned(), text(keys.path()).to_owned()];
+    let bed = Testbed::cluster(&Options { programs: Some(released.clone()), arguments, ..Options::real(3) }).unwrap();
     let [first, second, last] = &bed.nodes[..] else { panic!("three nodes") };
-    if release.has_volumes {
-        let store = bed.dir().join("nas");
-        std::fs::create_dir(&store).unwrap();
-        basalt(first, &format!("backup key {}/nas.key", text(keys.path())));
-        basalt(first, &format!("backup target create nas dir path={} --target {}", text(&store), first.name));
-    }
+    let store = bed.dir().join("nas");
+    std::fs::create_dir(&store).unwrap();
+    basalt(first, &format!("backup key {}/nas.key", text(keys.path())));
+    basalt(first, &format!("backup target create nas dir path={} --target {}", text(&store), first.name));
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file).unwrap();
     first.basalt(&["image", "import", text(&file), "--alias", "busybox"]).unwrap();
-    for (number, node) in bed.nodes.iter().enumerate() {
-        let name = format!("c{number}");
-        node.api().create(&name, "busybox", Some(&node.name), &Value::Null).unwrap();
-        node.api().act(&name, "start", false).unwrap();
-    }
+    let writes = Writes::start(&bed, "busybox");
     let before = guests(&bed).unwrap();
     assert_eq!(before.len(), 3);
-    let apis: Vec<Api> = bed.nodes.iter().map(Node::api).collect();
-    let load = Load::start(&apis, "c0", 1);
-
-    let carry = |home, day| {
-        if release.has_volumes {
-            carry_data(&bed, home, day);
-        }
+    let nothing_is_lost = || {
+        bed.wait_online(3).unwrap();
+        writes.check(&bed);
+        assert_eq!(guests(&bed).unwrap(), before, "a container was stopped or started");
     };
-    a_day(&bed, first, 0);
-    exchange(&bed, first, today, &before);
-    a_day(&bed, first, 1);
-    exchange(&bed, second, today, &before);
-    a_day(&bed, second, 2);
-    // One member returns to the release, and is then upgraded again.
-    exchange(&bed, first, &released, &before);
-    a_day(&bed, second, 3);
-    // From today's programs to those of the release; on the next day the other way round.
-    carry(second, 3);
-    exchange(&bed, first, today, &before);
-    a_day(&bed, last, 4);
-    carry(last, 4);
-    exchange(&bed, last, today, &before);
-    a_day(&bed, last, 5);
 
-    let (good, bad) = load.finish(&bed.leader().unwrap().api()).unwrap();
-    println!("{good} writes acknowledged, {bad} refused or unknown, none lost");
-    assert_eq!(guests(&bed).unwrap(), before);
+    println!("an old leader, with a new and an old follower");
+    exchange(second, current);
+    nothing_is_lost();
+    a_day(&bed, second, 1);
+
+    println!("an old member elects a new leader");
+    elect(second, last, first);
+    nothing_is_lost();
+    a_day(&bed, first, 2);
+    carry_data(&bed, second, 2);
+
+    println!("a new leader transfers to an old member, and returns to the release");
+    lead(&bed, second, last, first);
+    exchange_leader(second, &released);
+    nothing_is_lost();
+
+    println!("a new member elects an old leader");
+    for node in [second, first] {
+        exchange(node, current);
+        nothing_is_lost();
+    }
+    elect(last, first, second);
+    nothing_is_lost();
+    a_day(&bed, first, 3);
+    carry_data(&bed, last, 3);
+    assert_eq!(feature_level(&first.api()).unwrap(), PREVIOUS_LEVEL);
+
+    println!("an old leader transfers to a new member, and is upgraded last");
+    lead(&bed, last, first, second);
+    exchange_leader(last, current);
+    nothing_is_lost();
+    wait::until_true("the level has risen", SOON, || Ok(feature_level(&last.api())? == CURRENT_LEVEL)).unwrap();
+    a_day(&bed, last, 4);
+    nothing_is_lost();
+    drop(writes);
     census::agree(&bed, SOON).unwrap();
+}
+
+/// Repeats an election if `winner` has lost its leadership, as it may on a busy host.
+fn lead(bed: &Testbed, winner: &Node, voter: &Node, third: &Node) {
+    if bed.leader().unwrap().name != winner.name {
+        elect(winner, voter, third);
+        bed.wait_online(3).unwrap();
+    }
 }
 
 #[test]
 #[ignore = "make deep"]
-fn a_vm_migrates_between_releases() {
+fn members_catch_up_from_a_snapshot_of_the_other_release() {
+    require!(facility::testbed());
+    let Some(released) = previous_programs() else { return };
+    let bed = Testbed::start(&Options { programs: Some(released), ..Options::fake(4) }).unwrap();
+    let [old_leader, new_leader, returning, joining] = &bed.nodes[..] else { panic!("four nodes") };
+    old_leader.init().unwrap();
+    old_leader.admit(new_leader).unwrap();
+    old_leader.admit(returning).unwrap();
+    bed.wait_online(3).unwrap();
+    exchange(new_leader, testbed::programs());
+    bed.wait_online(3).unwrap();
+    lead(&bed, old_leader, returning, new_leader);
+    returning.stop().unwrap();
+    for number in 1..=ENTRIES_FOR_A_SNAPSHOT {
+        let change = json!({"config": {"user.number": number.to_string()}});
+        wait::until("a write", SOON, || old_leader.api().run("PATCH", "/1.0", &change).map(Some)).unwrap();
+    }
+    let last_number = ENTRIES_FOR_A_SNAPSHOT.to_string();
+    // The others have purged the start of the log, so only a snapshot can give a member the state.
+    let has_snapshot_and_state = |node: &Node| {
+        wait::until_true(&format!("{} has a snapshot and the state", node.name), SOON, || {
+            let number = node.api().get("/1.0")?["config"]["user.number"].take();
+            Ok(node.dir.join("raft/snapshot").exists() && number == last_number)
+        })
+        .unwrap();
+    };
+    has_snapshot_and_state(old_leader);
+    has_snapshot_and_state(new_leader);
+
+    start_with(returning, testbed::programs());
+    has_snapshot_and_state(returning);
+
+    elect(new_leader, returning, old_leader);
+    bed.wait_online(3).unwrap();
+    new_leader.admit(joining).unwrap();
+    has_snapshot_and_state(joining);
+    bed.wait_online(4).unwrap();
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_vm_survives_the_upgrade_and_migrates_between_releases() {
     require!(facility::machines());
-    let Some(released) = super::from_05a1929::RELEASE.programs() else { return };
+    let Some(released) = previous_programs() else { return };
     let bed = Testbed::cluster(&Options { programs: Some(released), ..Options::real(3) }).unwrap();
-    let (old, new) = (&bed.nodes[0], &bed.nodes[1]);
-    exchange(&bed, new, testbed::programs(), &Guests::new());
-    migration::launch_vm(&bed, "v1", old, &migration::SMALL).unwrap();
+    let old = &bed.nodes[0];
+    let new = &bed.nodes[1];
     let boot_id = || {
         migration::wait_for_agent(new, "v1").unwrap();
         basalt(new, "exec v1 -- cat /proc/sys/kernel/random/boot_id")
     };
     let migrate = |target: &Node| {
-        let (before, result) = (boot_id(), migration::relocate(&new.api(), "v1", &target.name, None));
+        let before = boot_id();
+        migration::relocate(&new.api(), "v1", &target.name, None).unwrap();
         assert_eq!(boot_id(), before);
-        result
     };
-    migrate(new).unwrap();
+    migration::launch_vm(&bed, "v1", new, &migration::SMALL).unwrap();
+    let first_boot = boot_id();
+    exchange(new, testbed::programs());
+    bed.wait_online(3).unwrap();
+    assert_eq!(boot_id(), first_boot);
+    migrate(old);
+    migrate(new);
+    // Now with the hardware that this build chooses.
     basalt(new, "restart --force v1");
-    migrate(old).unwrap();
+    migrate(old);
 }

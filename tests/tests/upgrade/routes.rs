@@ -1,12 +1,12 @@
-//! The routes, parameters and fields of every release still exist.
+//! The routes, parameters and fields of the previous release still exist.
 
 use std::collections::BTreeSet;
 
 use basalt_tests::testbed::{Options, Testbed};
-use basalt_tests::{facility, host, require};
+use basalt_tests::{facility, host, release, require};
 use serde_json::Value;
 
-use super::{RELEASES, text};
+use super::{release_file, text};
 
 /// Every route with its parameters, and every field in its requests (`>`) and responses (`<`).
 fn offers(document: &Value) -> BTreeSet<String> {
@@ -76,11 +76,9 @@ fn every_route_and_field_is_still_there() {
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
     let now = bed.nodes[0].api().call("GET", "/1.0/openapi.json", &Value::Null).unwrap().json();
     let now = offers(&now);
-    for release in RELEASES {
-        let before = host::run(&["zstd", "-dqc", text(&release.file("openapi.json.zst"))]).unwrap();
-        let before = offers(&serde_json::from_str(&before).unwrap());
-        assert!(before.len() > 3000, "{}", before.len());
-        let gone: Vec<&str> = before.difference(&now).map(String::as_str).collect();
-        assert!(gone.is_empty(), "{} of release {} are gone:\n{}", gone.len(), release.revision, gone.join("\n"));
-    }
+    let before = host::run(&["zstd", "-dqc", text(&release_file(release::PREVIOUS, "openapi.json.zst"))]).unwrap();
+    let before = offers(&serde_json::from_str(&before).unwrap());
+    assert!(before.len() > 3000, "{}", before.len());
+    let gone: Vec<&str> = before.difference(&now).map(String::as_str).collect();
+    assert!(gone.is_empty(), "{} are gone:\n{}", gone.len(), gone.join("\n"));
 }

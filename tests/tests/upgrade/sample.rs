@@ -8,7 +8,7 @@ use basalt_tests::api::Api;
 use basalt_tests::testbed::{self, Options, Testbed};
 use basalt_tests::{host, wait};
 
-use super::{Release, SOON, text};
+use super::{Release, SOON, release_file, text};
 
 /// Where the agent finds the state directory.
 #[derive(Clone, Copy)]
@@ -23,7 +23,8 @@ pub(super) fn unpack(release: &Release, bed: &Testbed, name: &str) -> PathBuf {
     let directory = bed.dir().join(name);
     std::fs::create_dir(&directory).unwrap();
     let tar = ["tar", "--zstd", "--numeric-owner", "--xattrs", "--acls", "-xf"];
-    host::run(&[&tar[..], &[text(&release.file("state.tar.zst")), "-C", text(&directory)]].concat()).unwrap();
+    host::run(&[&tar[..], &[text(&release_file(release.revision, "state.tar.zst")), "-C", text(&directory)]].concat())
+        .unwrap();
     directory
 }
 

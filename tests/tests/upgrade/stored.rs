@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::files::{Links, has_files};
 use super::sample::{Place, Sample, pool};
-use super::{Release, SOON};
+use super::{Release, SOON, release_file};
 
 /// Checks that the whole state is there, and that it can be used.
 pub(super) fn opens(release: &Release, place: Place, links: Links) {
@@ -61,17 +61,27 @@ pub(super) fn still_says(before: &Value, now: &Value) -> bool {
     }
 }
 
+/// Removes the host's own interfaces from a list of networks, as they are not part of the state.
+fn comparable(stem: &str, mut response: Value) -> Value {
+    if stem == "networks" {
+        response.as_array_mut().unwrap().retain(|network| network["managed"] == true);
+    }
+    response
+}
+
 /// Each file in `expected/` is the response to one GET.
 fn answers_as_before(release: &Release, api: &Api) {
-    for entry in std::fs::read_dir(release.file("expected")).unwrap() {
+    for entry in std::fs::read_dir(release_file(release.revision, "expected")).unwrap() {
         let file = entry.unwrap().path();
-        let before: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-        let path = match file.file_stem().unwrap().to_str().unwrap() {
+        let stem = file.file_stem().unwrap().to_str().unwrap();
+        let before = comparable(stem, serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap());
+        let path = match stem {
+            "audit" => "audit?limit=1000".to_owned(),
             "snapshots-c1" => "instances/c1/snapshots?recursion=1".to_owned(),
             "backups" => "backup-targets/nas/backups?recursion=1".to_owned(),
             "storage-pools-default-volumes" => "storage-pools/default/volumes?recursion=1&all-projects=true".to_owned(),
             name => match name.split_once('-') {
-                Some(("cluster", list)) => format!("cluster/{list}?recursion=1"),
+                Some((area @ ("auth" | "cluster"), list)) => format!("{area}/{list}?recursion=1"),
                 Some(("network", network)) if !["acls", "zones"].contains(&network) => format!("networks/{network}"),
                 _ => format!("{name}?recursion=1&all-projects=true"),
             },
@@ -79,7 +89,12 @@ fn answers_as_before(release: &Release, api: &Api) {
         // Health and the state of pools are known some moments after the start.
         let mut now = Value::Null;
         let same = wait::until_true(&path, SOON, || {
-            now = api.get(&format!("/1.0/{path}"))?;
+            now = comparable(stem, api.get(&format!("/1.0/{path}"))?);
+            if stem == "audit" {
+                // Newer records come first.
+                let records = now["records"].as_array().unwrap();
+                now = records[records.len().saturating_sub(before.as_array().unwrap().len())..].into();
+            }
             Ok(still_says(&before, &now))
         });
         same.unwrap_or_else(|error| panic!("{error:#}: before {before:#}, now {now:#}"));
