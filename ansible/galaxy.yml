@@ -1,7 +1,7 @@
 ---
 namespace: basalt
 name: cluster
-version: 0.1.0
+version: 0.2.0
 description: Sets up and upgrades clusters of the Basalt hypervisor on Debian
 readme: README.md
 authors: [The Basalt developers]

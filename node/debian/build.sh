@@ -30,10 +30,12 @@ cp "$programs"/{basalt,basaltd,basalt-image,basalt-vmm} "$source/bin"
 cp -r "$console" "$source/web"
 cp --parents README.md {node,tests,ansible}/docs/*.md node/docs/*.png LICENSE \
     {ansible,ansible/roles/*,migration,node/vmm,storage,tests}/README.md ansible/roles/monitoring/files/* "$source/doc"
+# Debian Policy 12.7 gives release notes this name.
+cp node/docs/changelog.md "$source/NEWS"
 cat >"$source/debian/changelog" <<END
 basalt (${DEB_VERSION:-$version}) unstable; urgency=medium
 
-  * The history of the repository lists the changes.
+  * NEWS.gz lists the changes, and what to do before an upgrade.
 
  -- $(sed -n 's/^Maintainer: //p' node/debian/control)  $date
 END

@@ -15,6 +15,11 @@ on m1 'systemctl is-active --quiet basaltd basalt-guests && systemd-analyze veri
 on m1 'test -f /usr/share/man/man1/basalt-cluster-evacuate.1.gz -a -f /usr/share/man/man8/basaltd.8.gz'
 on m1 'test -f /lib/udev/rules.d/60-basaltd.rules'
 has "$(on m1 '. /usr/share/bash-completion/completions/basalt; complete -p basalt')" 'complete .* basalt$'
+version=$(on m1 'basaltd --version' | cut -d' ' -f2)
+for package in basalt basaltd basalt-web; do
+    has "$(on m1 "zgrep '^## ' /usr/share/doc/$package/NEWS.gz")" "^## $version\$"
+    on m1 "dpkg --compare-versions \$(dpkg-query --show --showformat='\${Version}' $package) ge $version"
+done
 # No link between the pages is dead.
 for page in $(find "$(root_of m1)/usr/share/doc/basalt" -name '*.md'); do
     for link in $(grep -oP '\]\(\K(?!https?:)[^)#]+' "$page"); do [ -e "${page%/*}/$link" ] || fail "$page links to $link"; done
