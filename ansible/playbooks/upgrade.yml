@@ -3,6 +3,18 @@
 - name: Check the hosts
   ansible.builtin.import_playbook: preflight.yml
 
+- name: Check that a rolling upgrade is possible
+  hosts: basalt
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Stop if a member is older than 0.1.0
+      ansible.builtin.fail:
+        msg: >-
+          {{ basalt_name }} runs a build before 0.1.0. Upgrade the cluster to 0.1.0 first, with the collection of that version,
+          or upgrade all members at once by hand: see upgrade.md
+      when: preflight_agent.predates_0_1_0 | default(false)
+
 - name: Upgrade the members
   hosts: basalt
   gather_facts: false

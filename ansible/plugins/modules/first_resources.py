@@ -55,9 +55,7 @@ def provide(module, agent):
         return {"changed": False}
     if not module.check_mode:
         pool, bridge = (keys.differences(module.params[name], {}) for name in ("pool_config", "bridge_config"))
-        # Earlier releases do not know the key.
-        if "network_bridge_scope" in agent.get("/1.0")["api_extensions"]:
-            bridge.setdefault("bridge.scope", "cluster")
+        bridge.setdefault("bridge.scope", "cluster")
         # The client skips what exists, waits for all members, and changes the profile last.
         preseed = {
             "storage_pools": [{"name": "default", "driver": module.params["driver"], "config": pool}],

@@ -51,6 +51,10 @@ running:
   type: list
   elements: str
   returned: for a member
+predates_0_1_0:
+  description: Whether its agent is older than release 0.1.0, and so below feature level 10.
+  type: bool
+  returned: for a member
 stale:
   description: Whether the member is cut off from the majority, so that what it says may be out of date.
   type: bool
@@ -85,12 +89,13 @@ def current_members(agent):
 def look(module, agent):
     try:
         members, stale = current_members(agent)
-        environment = agent.get("/1.0")["environment"]
+        server = agent.get("/1.0")
         instances = agent.get("/1.0/instances?recursion=1&all-projects=true")
     except api.ApiError as error:
         if error.is_uninitialised or not has_identity(module.params["socket"]):
             return {"state": "new"}
         return {"state": "down", "error": str(error)}
+    environment = server["environment"]
     own = [one for one in instances if one["location"] == environment["server_name"]]
     return {
         "state": "member",
@@ -98,6 +103,8 @@ def look(module, agent):
         "cluster": environment["certificate_fingerprint"],
         "members": {member["server_name"]: member for member in members},
         "running": sorted("%(project)s/%(name)s" % one for one in own if one["status"] == "Running"),
+        # Older builds report the same version, but lack this extension.
+        "predates_0_1_0": "web_address" not in server["api_extensions"],
         "stale": stale,
     }
 

@@ -24,7 +24,6 @@ groups:
         annotations:
           summary: No member that answers leads the cluster.
 
-      # Leaders of earlier releases still report that they lead when they have lost their majority.
       - alert: BasaltNoMajority
         expr: count(up{job="basalt"} == 1) <= max(basalt_raft_voters{job="basalt"}) / 2
         for: 1m
