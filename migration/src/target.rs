@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind, Live, LiveStage, Move};
-use basalt_model::level::LEVEL_9;
 use basalt_model::{Command, InstanceId, PoolName, ProposeError, Rejected, StateView};
 use basalt_pools::layout;
 use basalt_port::transfer::Rounds;
@@ -188,8 +187,7 @@ async fn has_root(
     store: &Store,
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
-        // If the guest has run since, the latest changes may be missing.
-        Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(view.feature_level >= LEVEL_9),
+        Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(true),
         // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
         Some(found) if found.epoch > moving.target_epoch => {
             Err("this member has a newer copy of its root volume and keeps it".into())

@@ -16,7 +16,6 @@ use basalt_model::command::ClusterCommand;
 use basalt_model::decision::warning;
 use basalt_model::keys::cluster::{ACME_AGREE_TOS, ACME_DOMAIN};
 use basalt_model::keys::member::CORE_WEB_ADDRESS;
-use basalt_model::level::LEVEL_10;
 use basalt_model::secrets::WebCertificate;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, Generation, StateView, WarningId};
@@ -94,9 +93,6 @@ impl WebCertificates {
 #[async_trait]
 impl Controller for WebCertificates {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level < LEVEL_10 {
-            return Wake::after(PERIOD);
-        }
         let entity = "/1.0/cluster/web-certificate".to_owned();
         let cause = Cause { kind: Kind::WebCertificate, project: None, entity, node: None };
         let found: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();

@@ -12,7 +12,7 @@ use basalt_driver::InstanceDriver;
 use basalt_model::command::MemberCommand;
 use basalt_model::cpu::CpuModel;
 use basalt_model::instance::Kind;
-use basalt_model::level::{FEATURE_LEVEL, LEVEL_9, LEVEL_10};
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::{Announcement, Offer};
 use basalt_model::{Cluster, Command, NodeId};
 use basalt_runtime::host_info::HostInfo;
@@ -52,7 +52,7 @@ impl Abilities {
             storage_drivers: self.storage_drivers.clone(),
             // Unknown until the switch has been queried.
             chassis: None,
-            // Clusters of a lower level do not know these.
+            // A cluster of a lower level refuses these, so `run` adds them.
             emulates: false,
             offer: None,
             cpu: None,
@@ -76,9 +76,8 @@ impl Abilities {
     }
 }
 
-/// Announces changes since this member's last announcement: at startup, when it becomes a chassis, when its VM
-/// capabilities change, and when the cluster reaches a level at which members report more. Its addresses stay the same,
-/// and so does the chassis while the switch cannot be queried.
+/// Announces changes since this member's last announcement: at startup, when it becomes a chassis, and when its VM
+/// capabilities change. Its addresses stay the same, and so does the chassis while the switch cannot be queried.
 pub async fn run(
     cluster: Arc<dyn Cluster>,
     me: NodeId,
@@ -89,29 +88,18 @@ pub async fn run(
     let mut chassis_may_change = true;
     loop {
         let known = chassis.borrow_and_update().clone();
-        let level = cluster.view().feature_level;
         let offer = abilities.offer();
         if !notify(&*cluster, me, &abilities, (known, offer), &shutdown).await {
             return;
         }
-        let waits_for_level = level < LEVEL_10;
-        if !chassis_may_change && !waits_for_level && offer.is_none() {
+        if !chassis_may_change && offer.is_none() {
             return;
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = chassis.changed(), if chassis_may_change => chassis_may_change = changed.is_ok(),
-            () = raised(&*cluster, level), if waits_for_level => {}
             () = abilities.offers_other(offer), if offer.is_some() => {}
         }
-    }
-}
-
-/// Waits until the cluster has a higher level than this.
-async fn raised(cluster: &dyn Cluster, level: u32) {
-    let mut view = cluster.view();
-    while view.feature_level <= level {
-        view = cluster.changed_since(view.version).await;
     }
 }
 
@@ -137,14 +125,9 @@ async fn notify(
             Some((awaited, reported)) => {
                 let mut now = abilities.announce(reported.api_address.clone(), reported.cluster_address.clone());
                 now.chassis = chassis.clone().or_else(|| reported.chassis.clone());
-                if view.feature_level < LEVEL_9 {
-                    now.drivers.remove(Kind::VirtualMachine.as_str());
-                }
-                now.emulates = abilities.emulates && view.feature_level >= LEVEL_9;
-                now.offer = offer.filter(|_| view.feature_level >= LEVEL_9);
-                if view.feature_level >= LEVEL_10 {
-                    now.cpu = abilities.cpu().await;
-                }
+                now.emulates = abilities.emulates;
+                now.offer = offer;
+                now.cpu = abilities.cpu().await;
                 if now == reported && !awaited {
                     return true;
                 }

@@ -11,6 +11,7 @@
 //! **Purpose.** `adapter` implements the ports of the API. `peer` handles traffic between members other than Raft.
 //! `diagnose` checks how OVN implements logical networks. `recover` recovers the volumes of a lost cluster, and `state`
 //! saves the replicated state and restores it without a majority. `acme` obtains the certificate for browsers.
+//! `level_guard` holds a member back while its cluster is too old.
 //!
 //! **Invariants.** Guests outlive this program, unless the host shuts down too. Every task is supervised and ends on
 //! shutdown. Decisions that a lower crate can make as pure functions are not made here.
@@ -23,6 +24,7 @@ pub mod adapter;
 pub mod announce;
 pub mod config;
 pub mod diagnose;
+mod level_guard;
 pub mod log;
 pub mod peer;
 pub mod recover;

@@ -70,7 +70,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
         if group.volumes.is_empty() {
-            // Below level 10, they stay on the owner.
+            // Volumes that are not copied with the instance do not restrict where its copy is kept.
             request.volumes.clear();
         }
         let shared = groups.entry(group.first().id).or_default();

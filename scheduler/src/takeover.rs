@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::BOOT_AUTOSTART_PRIORITY;
-use basalt_model::level::LEVEL_10;
 use basalt_model::port::Liveness;
 use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId, NodeId};
@@ -85,7 +84,7 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
             disk: None,
             ..Request::from_layers(view, instance, &layers)
         };
-        let copied = if view.feature_level >= LEVEL_10 { view.volumes_of(instance) } else { Vec::new() };
+        let copied = view.volumes_of(instance);
         (Reverse(priority), instance.id, request.with_volumes(&copied))
     };
     let mut requests: Vec<_> = lost.iter().map(request).collect();

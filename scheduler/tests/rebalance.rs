@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_model::instance::{Instance, Intent, Phase, Placement, Report};
-use basalt_model::level::LEVEL_9;
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::{Duty, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -41,7 +41,7 @@ impl Liveness for World {
 impl World {
     fn of(members: u64) -> Self {
         let mut world = World { members, ..World::default() };
-        world.state.feature_level = LEVEL_9;
+        world.state.feature_level = FEATURE_LEVEL;
         let mut status = BTreeMap::new();
         for id in 1..=members {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_model::decision::warning;
-use basalt_model::level::LEVEL_10;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Command, Timestamp, WarningId, keys};
 use basalt_port::clock;
@@ -25,7 +24,7 @@ pub(crate) struct Health {
 pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Health>) {
     while health.changed().await.is_ok() {
         let (view, me, now) = (tasks.view(), tasks.cluster.standing().me, clock::now());
-        let Some(member) = view.members.get(&me).filter(|_| view.feature_level >= LEVEL_10) else { continue };
+        let Some(member) = view.members.get(&me) else { continue };
         let entity = format!("/1.0/cluster/members/{}", member.name);
         let cause = |(kind, why)| (Cause { kind, project: None, entity: entity.clone(), node: Some(me) }, why);
         let found: BTreeMap<Cause, String> = problems(&health.borrow(), now).into_iter().map(cause).collect();

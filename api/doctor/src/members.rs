@@ -16,8 +16,6 @@ const HARMFUL_SKEW: u64 = 30_000_000;
 pub enum Answer {
     /// Its result, with the times of the request and of the response on the clock of the member that has asked.
     Checked { checkup: Checkup, sent: Timestamp, received: Timestamp },
-    /// It runs a release without these checks.
-    Earlier,
     /// It has not answered, for this reason.
     Missing(String),
 }
@@ -33,10 +31,6 @@ pub(crate) fn merge(answers: &Answers, all: &mut Checkup) {
                 all.passed.extend(checkup.passed.iter().cloned());
                 all.findings.extend(checkup.findings.iter().map(|finding| finding.clone().at(name)));
                 all.hosts.extend(checkup.hosts.values().next().map(|host| (name.clone(), host.clone())));
-            }
-            Answer::Earlier => {
-                let what = "the member runs an earlier release, which cannot check its host";
-                all.findings.push(Finding::new(WARNING, "members", what, "upgrade it: see upgrade.md").at(name));
             }
             Answer::Missing(why) => {
                 let what = format!("the member does not answer: {why}");

@@ -102,9 +102,8 @@ fn members_are_compared() {
 fn silent_members_are_reported_once_and_may_end_the_quorum() {
     let mut bed = Bed::new();
     bed.host("node1").links.insert("node3".into(), Link { cluster_error: "refused".into(), ..Link::default() });
-    bed.answers.insert("node2".into(), Answer::Earlier);
     bed.answers.insert("node3".into(), Answer::Missing("refused".into()));
-    bed.expect(&["error [members] (node3)", "warning [members] (node2)"]);
+    bed.expect(&["error [members] (node3)"]);
     bed.answers.insert("node2".into(), Answer::Missing("refused".into()));
     bed.expect(&["error [members] (node2)", "error [members] (node3)", "error [quorum]: 2 of 3 voters"]);
     bed.answers.retain(|name, _| name == "node3");

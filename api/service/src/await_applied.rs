@@ -10,7 +10,6 @@
 //!                  '-- a member cannot apply it ----------> error with its reason; a new object is removed again, and
 //!                                                           the change of an instance taken back; others stay saved
 //! ```
-//! Members below [`LEVEL_9`] cannot be asked, so responses do not wait for them.
 
 mod instance;
 mod pool;
@@ -21,7 +20,6 @@ use std::time::Duration;
 
 use basalt_model::keys::bridge;
 use basalt_model::keys::member::CORE_DNS_ADDRESS;
-use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Command, NetworkKey, NodeId, StateView, Version};
@@ -251,8 +249,7 @@ impl Call {
 
     /// Whether a member can report what it has applied. A request from another member is not forwarded again.
     fn can_ask(&self, member: &Member) -> bool {
-        let reached = member.id == self.me() || !self.who.from_member;
-        reached && member.announced.feature_level >= LEVEL_9
+        member.id == self.me() || !self.who.from_member
     }
 
     /// Waits until a member has applied `version`; `None` if it does not answer in time.

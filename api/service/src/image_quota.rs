@@ -1,6 +1,5 @@
 //! Refuses an image that exceeds its project's quota before it takes the space. Apply makes the final decision.
 
-use basalt_model::level::LEVEL_10;
 use basalt_model::quota::{self, Resource};
 use basalt_model::{ClusterState, ProjectName};
 
@@ -17,7 +16,7 @@ pub struct ImageQuota {
 
 impl ImageQuota {
     pub(crate) fn of(state: &ClusterState, project: &ProjectName) -> Self {
-        let limits = [Resource::Disk, Resource::Images].into_iter().filter(|_| state.feature_level >= LEVEL_10);
+        let limits = [Resource::Disk, Resource::Images].into_iter();
         let left = limits.filter_map(|resource| Some((quota::remaining(state, project, &resource)?, resource))).min();
         ImageQuota { project: project.clone(), left, taken: 0 }
     }

@@ -140,7 +140,7 @@ fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
 
 /// Stores the new configuration. Returns its generation if it concerns the guest, and what to warn the user of.
 async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
-    call.check_tag(|| volatile::tag(&call.view, instance))?;
+    call.check_tag(|| volatile::tag(instance))?;
     let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
     let expect = call.bound_to(instance.generation);
     let concerns_guest = !changed.is_same_for_guest(&instance.spec);

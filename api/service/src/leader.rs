@@ -1,7 +1,6 @@
 //! Questions for the leader, which alone knows the load of all members: where instances would be placed.
 
 use basalt_model::NodeId;
-use basalt_model::level::LEVEL_9;
 use basalt_model::port::{Liveness, Load};
 use basalt_port::Telemetry;
 
@@ -20,9 +19,10 @@ impl Liveness for Loads<'_> {
 impl Call {
     /// Checks that this member should respond to a question for the leader.
     pub(crate) fn on_leader(&self) -> Result<(), Error> {
-        // A leader of an earlier release does not know the question.
-        let asks = self.view.feature_level >= LEVEL_9 && !self.who.from_member;
-        self.tasks.cluster.standing().leader.filter(|_| asks).map_or(Ok(()), |leader| self.on(leader))
+        match self.tasks.cluster.standing().leader {
+            Some(leader) if !self.who.from_member => self.on(leader),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Returns the load of all members if this one leads. Others have at most old heartbeats.

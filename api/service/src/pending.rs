@@ -1,12 +1,10 @@
 //! Two-step creation of a pool or network: one call per member with `?target=`, then one without. Basalt itself does not
-//! need the first step. Below feature level 10, only the member that receives a call of the first step knows about it.
+//! need the first step.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
 use basalt_model::Command;
 use basalt_model::command::PendingCommand;
-use basalt_model::level::LEVEL_10;
 use basalt_model::pending::{Object, Parts};
 use basalt_types::Map;
 
@@ -15,19 +13,10 @@ use crate::call::Call;
 use crate::error::Error;
 
 impl Call {
-    fn pending_here(&self) -> MutexGuard<'_, BTreeMap<Object, Parts>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the objects that are set up for some members, and do not exist yet.
     pub(crate) fn pending_objects(&self) -> BTreeMap<Object, Parts> {
-        let mut all = self.pending_here().clone();
-        for (object, stored) in self.view.pending_objects.iter() {
-            let parts = all.entry(object.clone()).or_default();
-            parts.driver.clone_from(&stored.driver);
-            parts.members.extend(stored.members.clone());
-        }
-        all.retain(|object, _| !object.exists(&self.view));
+        let pending = self.view.pending_objects.iter().filter(|(object, _)| !object.exists(&self.view));
+        let mut all: BTreeMap<Object, Parts> = pending.map(|(object, parts)| (object.clone(), parts.clone())).collect();
         for parts in all.values_mut() {
             parts.members.retain(|node, _| self.view.members.contains_key(node));
         }
@@ -50,21 +39,13 @@ impl Call {
         let member = self.view.members.values().find(|m| m.name.as_str() == member);
         let node = member.ok_or_else(|| Error::NotFound("Cluster member".into()))?.id;
         let driver = driver.to_owned();
-        if self.view.feature_level >= LEVEL_10 {
-            self.propose(Command::Pending(PendingCommand::Set { object, driver, node, config })).await?;
-        } else {
-            let mut all = self.pending_here();
-            let parts = all.entry(object).or_default();
-            parts.driver = driver;
-            parts.members.insert(node, config);
-        }
+        self.propose(Command::Pending(PendingCommand::Set { object, driver, node, config })).await?;
         Ok(())
     }
 
     /// Forgets what was set for an object. Returns whether that was all there is of it.
     pub(crate) async fn remove_pending(&self, object: Object) -> Result<bool, Error> {
         let is_pending = self.pending_parts(&object).is_some();
-        self.pending_here().remove(&object);
         if self.latest().pending_objects.contains_key(&object) {
             self.propose(Command::Pending(PendingCommand::Remove(object))).await?;
         }

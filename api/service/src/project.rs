@@ -6,7 +6,6 @@ mod unbounded;
 
 use basalt_model::command::ProjectCommand;
 use basalt_model::keys::{Entry, project};
-use basalt_model::level::LEVEL_10;
 use basalt_model::network::NetworkKind;
 use basalt_model::project::Project;
 use basalt_model::quota::{self, Share};
@@ -174,7 +173,7 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     // Without the key, a project shares images: earlier releases stored it only for the others.
     body.config.entry(IMAGES.to_owned()).or_insert_with(|| "true".into());
     // Not `required`, which refuses interfaces that earlier releases accepted: all on a bridge that have no fixed address.
-    if project::RESTRICTED.of(&body.config) && call.view.feature_level >= LEVEL_10 {
+    if project::RESTRICTED.of(&body.config) {
         body.config.entry(FILTERING.to_owned()).or_insert_with(|| "mac".into());
     }
     let project = Project {

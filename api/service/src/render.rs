@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Kind, Phase};
-use basalt_model::level::LEVEL_9;
 use basalt_model::member::Health;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId, keys};
@@ -25,7 +24,7 @@ pub fn instance_url(instance: &Instance) -> String {
 
 /// Returns the status of a guest as clients know it. Clients treat only Stopped and Error as inactive, and some know
 /// only Running, Stopped and Frozen. Error is therefore reserved for guests that are broken or unreachable.
-pub fn status(view: &StateView, instance: &Instance, runs: bool) -> Status {
+pub fn status(view: &StateView, instance: &Instance) -> Status {
     let owner = instance.placement.owner().and_then(|(node, _)| view.members.get(&node));
     if owner.is_some_and(|m| matches!(m.health, Health::Offline { .. })) {
         return Status::Error;
@@ -35,8 +34,6 @@ pub fn status(view: &StateView, instance: &Instance, runs: bool) -> Status {
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
-        // Members of earlier releases report a failed change of a running guest like that. For others, `runs` is old.
-        Phase::Failed if runs && view.feature_level < LEVEL_9 => Status::Running,
         Phase::Failed if report.made => Status::Stopped,
         Phase::Failed => Status::Error,
     }
@@ -76,9 +73,9 @@ const OURS: [&str; 10] = [
 ];
 
 /// Converts an instance.
-pub fn instance(view: &StateView, instance: &Instance, runs: bool) -> wire::Instance {
+pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
     let spec = &instance.spec;
-    let status = status(view, instance, runs);
+    let status = status(view, instance);
     let power = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
     let shown = |mut config: Map| {
         config.retain(|key, _| !OURS.contains(&key.as_str()));
@@ -131,7 +128,7 @@ pub(crate) fn on_its_way(plan: Plan, instance: &Instance, live: &Live) -> Plan {
 pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, standby_age: Option<u64>) -> wire::Full {
     let saved = has_scheduled_backups(view, instance).then_some(instance);
     wire::Full {
-        instance: self::instance(view, instance, live.is_some()),
+        instance: self::instance(view, instance),
         backups: backups(view, instance.id),
         placement: None,
         not_backed_up: saved.map(|found| crate::saved_disks::left_out(view, found, true)).unwrap_or_default(),
@@ -139,7 +136,7 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
         state: State {
             standby_age,
             standby_warnings: view.standby_warnings(instance),
-            ..state(status(view, instance, live.is_some()), live)
+            ..state(status(view, instance), live)
         },
         snapshots: snapshots(view, instance),
     }
@@ -327,11 +324,8 @@ mod tests {
         instance.placement = Placement::On { node: NodeId(1), epoch };
         let reason = Some("no such init".to_owned());
         instance.report = Some(Report { epoch, generation, phase: Phase::Failed, made: true, request: 1, reason, at });
-        let shown = |feature_level: u32| {
-            let state = ClusterState { feature_level, ..ClusterState::default() };
-            status(&StateView::new(Version(1), Arc::new(state)), &instance, true)
-        };
-        assert_eq!((shown(LEVEL_9), shown(2)), (Status::Stopped, Status::Running));
+        let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
+        assert_eq!(status(&view, &instance), Status::Stopped);
         let old = LiveState { pid: 7, ..LiveState::default() };
         let pids = [Status::Stopped, Status::Error, Status::Running].map(|status| state(status, Some(&old)).pid);
         assert_eq!(pids, [0, 0, 7]);

@@ -3,7 +3,6 @@
 use basalt_model::device::{self, Device};
 use basalt_model::instance::Instance;
 use basalt_model::keys::{Key, disk};
-use basalt_model::level::LEVEL_10;
 use basalt_model::{StateView, restriction};
 
 use crate::error::Error;
@@ -18,7 +17,6 @@ pub(crate) fn left_out(view: &StateView, instance: &Instance, with_volumes: bool
             return host_path(properties).map(|path| format!("device {name}: host path {path}"));
         };
         let why = match disk::BACKUP.of(properties) {
-            _ if view.feature_level < LEVEL_10 => "not all members are upgraded",
             _ if saved.contains(name) => "--with-volumes includes it",
             Some(_) => "backup=false",
             None => "an ISO image; backup=true includes it",

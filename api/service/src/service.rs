@@ -1,11 +1,9 @@
 //! Ports and registries that the requests to one member share.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::pending::{Object, Parts};
 use basalt_model::{ReadError, StateView};
 use basalt_port::backup_targets::BackupTargets;
 use basalt_port::backups::Backups;
@@ -61,14 +59,11 @@ pub struct Service {
     pub secrets: Secrets,
     pub locks: Locks,
     pub(crate) members: Box<dyn Members>,
-    /// Pools and networks that were set up through this member below feature level 10.
-    pub(crate) pending: Mutex<BTreeMap<Object, Parts>>,
 }
 
 impl Service {
     pub fn new(tasks: Arc<TaskContext>, ports: Ports, members: Box<dyn Members>) -> Arc<Self> {
-        let (secrets, locks, pending) = Default::default();
-        Arc::new(Service { tasks, ports, secrets, locks, members, pending })
+        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default(), members })
     }
 
     /// Returns the state as this member knows it now.

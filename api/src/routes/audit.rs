@@ -1,7 +1,6 @@
 //! The audit logs of all members, as one.
 
 use basalt_audit::read::{Cursor, Part, Query, Reader, merge};
-use basalt_model::level::LEVEL_10;
 use basalt_model::member::Member;
 use basalt_types::audit::{Missing, Page};
 use futures_util::future::join_all;
@@ -49,8 +48,6 @@ async fn get(call: HttpCall) -> Reply {
 async fn part(call: &HttpCall, member: &Member, url: &str, query: &Query, cursor: &Cursor) -> Result<Part, Error> {
     if member.id == call.me() {
         call.api.audit.read(query.clone(), cursor).await
-    } else if member.announced.feature_level < LEVEL_10 {
-        Err(Error::Unavailable("it runs an earlier release, which has no audit log".into()))
     } else if call.view.online(member.id) {
         forward::metadata(&call.api.forwarder.ask(&call.who, member.id, url).await?)
     } else {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_doctor::{Answer, Answers, bundle};
-use basalt_model::level::LEVEL_10;
 use basalt_model::member::Member;
 use basalt_port::clock;
 use basalt_types::doctor::{Bundle, Checkup, Examined};
@@ -69,15 +68,14 @@ async fn collect(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
         others.map(|member| async move { (member.name.to_string(), ask(call, member, path).await, clock::now()) });
     let here = async { if chosen.is_none() { Some(own(call, path).await) } else { None } };
     let (others, here) = join(join_all(others), here).await;
-    let here = here.map(|found| (call.my_name(), Ok(Some(found)), clock::now()));
+    let here = here.map(|found| (call.my_name(), Ok(found), clock::now()));
     let (mut answers, mut files) = (Answers::new(), BTreeMap::new());
     for (name, answer, received) in others.into_iter().chain(here) {
         let answer = match answer {
-            Ok(Some(found)) => {
+            Ok(found) => {
                 files.extend(found.files.into_iter().map(|(file, text)| (format!("members/{name}/{file}"), text)));
                 Answer::Checked { checkup: found.checkup, sent, received }
             }
-            Ok(None) => Answer::Earlier,
             Err(error) => Answer::Missing(error.to_string()),
         };
         answers.insert(name, answer);
@@ -101,15 +99,13 @@ async fn own(call: &HttpCall, path: &str) -> Bundle {
     Bundle { checkup, files: files.unwrap_or_default() }
 }
 
-/// Returns `None` for a member of an earlier release. Offline members are asked too: without a quorum, nobody updates
-/// their health.
-async fn ask(call: &HttpCall, member: &Member, path: &str) -> Result<Option<Bundle>, Error> {
+/// Offline members are asked too: without a quorum, nobody updates their health.
+async fn ask(call: &HttpCall, member: &Member, path: &str) -> Result<Bundle, Error> {
     let late = |_| Error::Unavailable(format!("no response within {} s", PEER_DEADLINE.as_secs()));
     let asked = call.api.forwarder.get(&call.who, member.id, path);
     match tokio::time::timeout(PEER_DEADLINE, asked).await.map_err(late)?? {
-        (StatusCode::OK, bytes) if path == BUNDLE => forward::metadata(&bytes).map(Some),
-        (StatusCode::OK, bytes) => Ok(Some(Bundle { checkup: forward::metadata(&bytes)?, ..Bundle::default() })),
-        (status, _) if status == StatusCode::NOT_FOUND || member.announced.feature_level < LEVEL_10 => Ok(None),
+        (StatusCode::OK, bytes) if path == BUNDLE => forward::metadata(&bytes),
+        (StatusCode::OK, bytes) => Ok(Bundle { checkup: forward::metadata(&bytes)?, ..Bundle::default() }),
         (status, _) => Err(Error::Unavailable(format!("it returned {status}"))),
     }
 }

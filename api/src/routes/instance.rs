@@ -18,7 +18,7 @@ use basalt_service::filter::Filter;
 use basalt_service::instance::migrate::plan;
 use basalt_service::instance::{self as service, delete, patch, post, rebuild, volatile};
 use basalt_service::outcome::Outcome;
-use basalt_service::render::{self, Live};
+use basalt_service::render;
 use basalt_types::instance::{Put, Rename};
 use serde_json::{Map, Value};
 
@@ -132,17 +132,15 @@ async fn list(call: HttpCall) -> Reply {
             .collect::<Vec<_>>()
     };
     let instances: Vec<&Instance> = projects.iter().flat_map(chosen).collect();
-    let live = call.ports.telemetry.live().await;
     match call.recursion() {
-        0 => reply::sync(names(&call, &instances, &filter, &live)),
+        0 => reply::sync(names(&call, &instances, &filter)),
         1 => {
-            let all = instances
-                .iter()
-                .map(|i| call.redacted(&i.project, render::instance(&call.view, i, live.contains_key(&i.id))));
+            let all = instances.iter().map(|i| call.redacted(&i.project, render::instance(&call.view, i)));
             reply::list(all.filter(|i| filter.takes(i)))
         }
         _ => {
             let (fields, ages) = (call.fields()?, call.ports.telemetry.standby_ages().await);
+            let live = call.ports.telemetry.live().await;
             let full = |i: &&Instance| render::full(&call.view, i, live.get(&i.id), ages.get(&i.id).copied());
             let all = instances.iter().map(|i| call.redacted(&i.project, full(i)));
             let chosen = all.filter(|i| filter.takes(i)).map(|i| render::only(i, fields.as_deref()));
@@ -151,10 +149,10 @@ async fn list(call: HttpCall) -> Reply {
     }
 }
 
-fn names(call: &HttpCall, instances: &[&Instance], filter: &Filter, live: &Live) -> Vec<String> {
+fn names(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> Vec<String> {
     let root = call.path.split('/').nth(2).unwrap_or("instances");
     let url = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.suffix());
-    let object = |i: &Instance| call.redacted(&i.project, render::instance(&call.view, i, live.contains_key(&i.id)));
+    let object = |i: &Instance| call.redacted(&i.project, render::instance(&call.view, i));
     let takes = |i: &Instance| filter.takes_all() || filter.takes(&object(i));
     instances.iter().filter(|i| takes(i)).map(|i| url(i)).collect()
 }
@@ -166,14 +164,17 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.instance(&name)?;
     // The ETag is a hash of the secrets too, and would let a viewer test guesses.
     let reads_secrets = call.who.may(Need::Guest, &instance.project);
-    let etag = if reads_secrets { volatile::tag(&call.view, &instance) } else { instance.generation.to_string() };
+    let etag = if reads_secrets { volatile::tag(&instance) } else { instance.generation.to_string() };
+    if call.recursion() == 0 {
+        return reply::sync_etag(call.redacted(&instance.project, render::instance(&call.view, &instance)), &etag);
+    }
     let telemetry = &call.ports.telemetry;
     let elsewhere = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| *owner != call.me());
     let mut all = if elsewhere.is_some() { telemetry.live().await } else { telemetry.here() };
     let mut live = all.remove(&instance.id);
     // A container that has just started has not been sampled yet.
     let is_unmeasured = live.as_ref().map_or(instance.runs(), |live| live.processes == 0);
-    if is_unmeasured && instance.spec.kind == Kind::Container && call.recursion() > 0 {
+    if is_unmeasured && instance.spec.kind == Kind::Container {
         if elsewhere.is_none() {
             live = telemetry.measure(instance.id).await.or(live);
         } else if let Some(owner) = elsewhere.filter(|owner| call.view.online(*owner) && !call.who.from_member)
@@ -183,19 +184,10 @@ async fn get(call: HttpCall, name: String) -> Reply {
             return Ok(response);
         }
     }
-    let live = live.as_ref();
-    match call.recursion() {
-        0 => reply::sync_etag(
-            call.redacted(&instance.project, render::instance(&call.view, &instance, live.is_some())),
-            &etag,
-        ),
-        _ => {
-            let standby_age = telemetry.standby_ages().await.remove(&instance.id);
-            let mut full = render::full(&call.view, &instance, live, standby_age);
-            full.placement = service::placement::explained(&call, &instance);
-            reply::sync_etag(call.redacted(&instance.project, full), &etag)
-        }
-    }
+    let standby_age = telemetry.standby_ages().await.remove(&instance.id);
+    let mut full = render::full(&call.view, &instance, live.as_ref(), standby_age);
+    full.placement = service::placement::explained(&call, &instance);
+    reply::sync_etag(call.redacted(&instance.project, full), &etag)
 }
 
 /// Whether a body removes all profiles: the stock clients send `null` for that. Without the field, an instance gets the

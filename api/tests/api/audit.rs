@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use basalt_api::Origin;
-use basalt_model::command::MemberCommand;
-use basalt_model::{Command, NodeId, ProjectName};
+use basalt_model::{NodeId, ProjectName};
 use basalt_service::event::Happening;
 use basalt_service::identity::PeerCertificate;
 use basalt_types::audit::{Kind, Page, Record, Role};
@@ -18,7 +17,7 @@ use tower::ServiceExt;
 use crate::access::{Remote, listen, tenant};
 use crate::client::Answer;
 use crate::roles::{member_of, tenant_project};
-use crate::world::{World, eventually, member, offline};
+use crate::world::{World, eventually, offline};
 
 #[track_caller]
 fn page(answer: &Answer) -> Page {
@@ -122,14 +121,10 @@ async fn pages_merge_all_members_and_name_the_missing() {
 
     let _router = world.peers.cut_off(NodeId(2));
     world.propose(offline(3)).await;
-    let announcement = Box::new(basalt_model::member::Announcement { feature_level: 9, ..member(4).announced });
-    world.set_level(9);
-    world.propose(Command::Member(MemberCommand::Announce { id: NodeId(4), announcement })).await;
     let partial = page(&world.client().get("/1.0/audit").await);
-    assert_eq!(objects(&partial.records), ["p12", "p6", "p0"]);
+    assert_eq!(objects(&partial.records), ["p12", "p11", "p6", "p5", "p0"]);
     let missing: Vec<String> = partial.missing.iter().map(|m| format!("{}: {}", m.member, m.reason)).collect();
-    let old = "node4: it runs an earlier release, which has no audit log";
-    assert_eq!(missing, ["node2: member 2 cannot be reached", "node3: it is offline", old]);
+    assert_eq!(missing, ["node2: member 2 cannot be reached", "node3: it is offline"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,15 +127,8 @@ async fn a_refresh_without_snapshots_deletes_none() {
     snapshot(&world, "b", "s0").await;
     let source = json!({"type": "copy", "source": "a", "refresh": true, "instance_only": true});
     let refresh = json!({"name": "b", "source": source});
-    client.done(client.post("/1.0/instances", refresh.clone()).await).await;
-    client.get("/1.0/instances/b/snapshots/s0").await.ok();
-    // Members of earlier releases replace the whole volume.
-    world.set_level(2);
-    client.patch("/1.0/instances/a", json!({"description": "now the level is known"})).await.ok();
-    let why = client.post("/1.0/instances", refresh.clone()).await.error(400);
-    assert!(["new name", "delete them", "without --instance-only"].iter().all(|way| why.contains(way)), "{why}");
-    client.done(client.delete("/1.0/instances/b/snapshots/s0").await).await;
     client.done(client.post("/1.0/instances", refresh).await).await;
+    client.get("/1.0/instances/b/snapshots/s0").await.ok();
 }
 
 #[tokio::test]

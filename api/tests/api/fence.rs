@@ -118,16 +118,6 @@ async fn the_leader_says_why_nobody_takes_over() {
 }
 
 #[tokio::test]
-async fn members_are_fenced_once_all_are_upgraded() {
-    let world = World::of(3).await;
-    world.set_level(2);
-    world.propose(offline(2)).await;
-    for what in ["state", "plan"] {
-        assert!(ask(&world, what).await.error(400).contains("once all of them are upgraded"), "{what}");
-    }
-}
-
-#[tokio::test]
 async fn an_instance_is_deleted_without_its_member() {
     let world = World::of(2).await;
     let client = world.client();

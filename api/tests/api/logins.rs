@@ -11,7 +11,6 @@ use std::time::Duration;
 use axum::body::Body;
 use basalt_model::access::login::LoginCommand;
 use basalt_model::access::{AccessCommand, IdentityId, Method as Kind};
-use basalt_model::level::LEVEL_9;
 use basalt_model::{Cluster, Command};
 use basalt_port::clock;
 use http::{HeaderName, Method, Request};
@@ -275,9 +274,6 @@ async fn the_unix_socket_makes_links_that_the_cluster_cannot_store() {
     world.shared.stale.store(false, Ordering::SeqCst);
     browser.get(ME).await.error(401);
     stranger.post(LOGINS, link).await.error(403);
-
-    world.set_level(LEVEL_9);
-    stranger.log_in(admin_link(&world).await).await.get(ME).await.ok();
     assert!(world.state().access.is_empty());
 }
 

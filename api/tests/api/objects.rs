@@ -222,8 +222,4 @@ async fn a_pool_grows_on_one_member() {
         assert!(refused.contains(says), "{refused}");
     }
     assert_eq!(client.get(&second).await.ok()["config"]["size"], "10GiB");
-    // Members of earlier releases would open the pool again.
-    world.set_level(2);
-    client.patch(POOL, json!({"description": "now the level is known"})).await.ok();
-    assert!(client.patch(&second, config("size", "20GiB")).await.error(400).contains("upgrade them first"));
 }

@@ -1,6 +1,5 @@
 //! What is set for one member, and what a project sees of a member.
 
-use basalt_model::level::LEVEL_9;
 use serde_json::{Value, json};
 
 use crate::client::Answer;
@@ -32,25 +31,6 @@ async fn each_step_of_a_creation_may_reach_another_member() {
     two.delete("/1.0/networks/br1").await.ok();
     one.get("/1.0/networks/br1").await.error(404);
     assert!(world.state().pending_objects.is_empty());
-}
-
-#[tokio::test]
-async fn a_creation_can_span_an_upgrade() {
-    let world = World::of(2).await;
-    let client = world.client();
-    let set_level = async |level: u32| {
-        world.set_level(level);
-        client.patch("/1.0", json!({"config": {"user.level": level.to_string()}})).await.ok();
-    };
-    set_level(LEVEL_9).await;
-    client.post(&format!("{POOLS}?target=node1"), part("/srv/a")).await.ok();
-    assert!(world.state().pending_objects.is_empty());
-    set_level(basalt_model::level::LEVEL_10).await;
-    client.post(&format!("{POOLS}?target=node2"), part("/srv/b")).await.ok();
-    client.post(POOLS, json!({"name": "q", "driver": "dir"})).await.ok();
-    for (member, source) in [("node1", "/srv/a"), ("node2", "/srv/b")] {
-        assert_eq!(client.get(&format!("{POOLS}/q?target={member}")).await.ok()["config"]["source"], source);
-    }
 }
 
 #[tokio::test]

@@ -113,17 +113,6 @@ async fn permissions_follow_their_project_and_groups_their_certificate() {
 }
 
 #[tokio::test]
-async fn nothing_is_stored_before_all_members_are_upgraded() {
-    let world = World::of(1).await;
-    world.set_level(9);
-    let old = tenant(&world, listen(&world, 0).await, "default").await;
-    assert!(world.client().post("/1.0/auth/groups", json!({"name": "g"})).await.error(503).contains("upgrade"));
-    world.client().post(TLS, json!({"name": "x", "token": true})).await.error(503);
-    assert!(world.state().access.is_empty() && world.state().tokens.is_empty());
-    assert_eq!(old.get(CURRENT).await.ok()["effective_permissions"], permissions(&[(Some("default"), "operator")]));
-}
-
-#[tokio::test]
 async fn a_customer_restores_but_does_not_edit() {
     let world = World::of(1).await;
     let (admin, address) = (world.client(), listen(&world, 0).await);

@@ -1,7 +1,6 @@
 //! Volatile keys in changes of an instance, as the clients send them.
 
 use basalt_model::command::InstanceCommand;
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{Command, Epoch};
 use http::Method;
 use serde_json::{Value, json};
@@ -93,9 +92,6 @@ async fn templates_can_be_asked_for_until_the_next_start() {
     client.patch(A, json!({"config": {KEY: "copy"}})).await.ok();
     client.patch(A, json!({"config": {KEY: ""}})).await.ok();
     assert!(config(client, A).await[KEY].is_null());
-    // Earlier releases ignore it, and so must not refuse it while members are upgraded.
-    world.set_level(2);
-    client.patch(A, json!({"config": {KEY: "create"}})).await.ok();
 }
 
 #[tokio::test]
@@ -103,15 +99,12 @@ async fn an_edit_may_send_back_what_has_changed_meanwhile() {
     let world = World::of(1).await;
     let client = world.client();
     world.create("a", false).await;
-    for level in [FEATURE_LEVEL, 2] {
-        world.set_level(level);
-        set(&world, "a", IDS, "1000000").await;
-        let read = client.get(A).await;
-        set(&world, "a", IDS, "2000000").await;
-        client.done(put_back(client, &read, A, &with(&read, "user.a", "b")).await).await;
-        let now = config(client, A).await;
-        assert_eq!((&now["user.a"], &now[IDS]), (&json!("b"), &json!("2000000")), "level {level}");
-    }
+    set(&world, "a", IDS, "1000000").await;
+    let read = client.get(A).await;
+    set(&world, "a", IDS, "2000000").await;
+    client.done(put_back(client, &read, A, &with(&read, "user.a", "b")).await).await;
+    let now = config(client, A).await;
+    assert_eq!((&now["user.a"], &now[IDS]), (&json!("b"), &json!("2000000")));
 }
 
 #[tokio::test]

@@ -287,7 +287,7 @@ impl World {
         self.nodes[0].cluster.propose(command).await.unwrap();
     }
 
-    /// Sets the cluster's feature level from the next change on, as if some members were not upgraded yet.
+    /// Sets the cluster's feature level from the next change on, to store values that only a lower level accepts.
     pub(crate) fn set_level(&self, level: u32) {
         self.shared.state.lock().unwrap().feature_level = level;
     }
@@ -461,11 +461,7 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
             }
             Target::Any | Target::Group(_) => {
                 let node = *view.members.keys().find(|node| **node != on_its_way.from)?;
-                if view.feature_level >= basalt_model::level::LEVEL_10 {
-                    InstanceCommand::Choose { id, epoch: landing, node, why: "it is the first".into() }
-                } else {
-                    InstanceCommand::AssignMove { id, target_epoch: landing, node }
-                }
+                InstanceCommand::Choose { id, epoch: landing, node, why: "it is the first".into() }
             }
         },
         Some(_) if on_its_way.plan.name.as_str().starts_with("full") => {

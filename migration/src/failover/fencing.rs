@@ -15,7 +15,6 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Instance, Intent, StopMode};
-use basalt_model::level::LEVEL_9;
 use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_runtime::host_info;
@@ -79,9 +78,6 @@ pub async fn run(agent: Arc<dyn Agent>) {
             _ = tick.tick() => {}
         }
         let view = ctx.cluster.view();
-        if view.feature_level < LEVEL_9 {
-            continue;
-        }
         if seen != Some(view.version) {
             seen = Some(view.version);
             bound = view.assigned_to(ctx.me).filter(|i| is_bound(&view, i)).map(|i| i.id).collect();

@@ -7,7 +7,6 @@ use basalt_driver::{Error, InstanceDriver, Lines, Migratable};
 use basalt_model::instance::{Instance, Move, Placement, Spec};
 use basalt_model::keys::cluster::{MIGRATION_CHANNELS, TRANSFER_COMPRESSION};
 use basalt_model::keys::instance::VM_ENGINE;
-use basalt_model::level::LEVEL_10;
 use basalt_model::{InstanceId, NodeId};
 use basalt_step::StepError;
 
@@ -106,7 +105,7 @@ pub(super) async fn take_over(
     let compress = TRANSFER_COMPRESSION.of(&view.config);
     // QEMU compresses only with multifd.
     let count = MIGRATION_CHANNELS.of(&view.config).max(compress.into());
-    let channels = if view.feature_level >= LEVEL_10 && count > 0 && engine.has_channels(&description).await {
+    let channels = if count > 0 && engine.has_channels(&description).await {
         Channels { count, compress }
     } else {
         Channels::default()

@@ -140,6 +140,12 @@ impl Agent {
         })
     }
 
+    /// Starts the task that passes this member's lease on to the guard process. [`Agent::run`] depends on it. On its own,
+    /// it only keeps the guard from killing running guests while the lease is renewed.
+    pub fn follow_lease(self: &Arc<Self>) {
+        self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
+    }
+
     /// Runs until shutdown.
     pub async fn run(self: Arc<Self>) {
         let (wakes, mut woken) = mpsc::channel(1024);
@@ -152,7 +158,6 @@ impl Agent {
             let watching = async move { overlay.watch(wakes, shutdown).await };
             self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
         }
-        self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
         basalt_migration::pause::thaw_containers(&self.migration).await;
         let Some(mut view) = self.catch_up().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;

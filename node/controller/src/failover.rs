@@ -23,7 +23,6 @@ use basalt_model::command::FailoverCommand;
 use basalt_model::decision::warning;
 use basalt_model::failover::Round;
 use basalt_model::instance::{Instance, Intent, Placement};
-use basalt_model::level::LEVEL_9;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, InstanceId, NodeId, ProposeError, StateView, Version, WarningId};
 use futures_util::future::join_all;
@@ -39,7 +38,7 @@ use crate::{Controller, Wake};
 use stranded::{Stranded, cause, keep_known};
 
 /// Time between two looks at the leases.
-const PERIOD: Duration = Duration::from_millis(500);
+pub const PERIOD: Duration = Duration::from_millis(500);
 
 /// Decides about the instances of lost members.
 #[derive(Debug)]
@@ -68,8 +67,8 @@ pub trait StandbyAges: Send + Sync + std::fmt::Debug {
 
 #[async_trait]
 impl Controller for Failover {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level >= LEVEL_9 && self.begin().await {
+    async fn pass(&mut self, _: &StateView) -> Wake {
+        if self.begin().await {
             let view = self.cluster.view();
             self.takeovers.follow(&view, &self.heartbeats);
             let (lost, stranded) = (self.lost(&view), stranded::unguarded(&view, self.clock.now()));
@@ -104,8 +103,8 @@ fn is_concerned(view: &StateView, instance: &Instance) -> bool {
 }
 
 impl Failover {
-    /// Begins a round, if that is due. Returns whether decisions can be made.
-    async fn begin(&mut self) -> bool {
+    /// Begins a round, if that is due: this leader grants leases only after that. Returns whether decisions can be made.
+    pub async fn begin(&mut self) -> bool {
         let term = self.round.term;
         let due = self.leases.grants().due(term, Instant::now());
         if self.has_begun && due.is_none() {

@@ -18,7 +18,7 @@ use basalt_model::port::{Liveness, Load};
 use basalt_model::{Cluster, Command, NodeId, StateView, Timestamp, WarningId, keys};
 use basalt_runtime::clock::Clock;
 
-use crate::{Controller, Wake, warnings};
+use crate::{Controller, Wake};
 
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -183,8 +183,7 @@ impl MemberHealth {
 
     /// Warns of members whose heartbeats arrive, but which cannot be called.
     async fn update_warnings(&self, view: &StateView) {
-        let Some(me) = view.members.get(&self.cluster.standing().me).filter(|_| view.feature_level >= warnings::LEVEL)
-        else {
+        let Some(me) = view.members.get(&self.cluster.standing().me) else {
             return;
         };
         let blocked = |member: &Member| {

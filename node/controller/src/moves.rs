@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, LiveStage};
-use basalt_model::level::LEVEL_10;
 use basalt_model::port::Liveness;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView};
 use basalt_scheduler::{Choice, choice, migration_id};
@@ -70,10 +69,7 @@ fn next(
     let (id, target_epoch) = (instance.id, moving.target_epoch);
     match moving.to {
         None => match choice(view, liveness, &migration_id(view, instance)?) {
-            Ok(Choice { node, why }) if view.feature_level >= LEVEL_10 => {
-                Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why })
-            }
-            Ok(Choice { node, .. }) => Some(InstanceCommand::AssignMove { id, target_epoch, node }),
+            Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() }),
         },

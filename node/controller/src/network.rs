@@ -37,8 +37,6 @@ use crate::{Controller, Wake};
 
 /// Time between two passes without any change.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Members below this level do not support logical networks.
-const LEVEL: u32 = 2;
 
 /// Problems with logical networks, for the warnings.
 pub type Findings = BTreeMap<Cause, String>;
@@ -79,9 +77,6 @@ impl LogicalNetworks {
 #[async_trait]
 impl Controller for LogicalNetworks {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level < LEVEL {
-            return Wake::on_change(PERIOD);
-        }
         let work = self.work.get_or_insert_with(|| Work::new(view.cluster_id));
         let mut view = view.clone();
         if allocate(&*self.cluster, &view).await {

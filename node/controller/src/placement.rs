@@ -6,7 +6,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Placement;
-use basalt_model::level::LEVEL_10;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView, Timestamp};
 use basalt_runtime::clock::Clock;
 use basalt_scheduler::{Decision, Ledger};
@@ -82,11 +81,8 @@ impl InstancePlacement {
         let (metrics, cluster) = (&self.metrics, &self.cluster);
         let outcomes = join_all(decisions.into_iter().map(|decision| async {
             let (command, count) = match decision {
-                Decision::Place { id, node, why } if view.feature_level >= LEVEL_10 => {
+                Decision::Place { id, node, why } => {
                     (InstanceCommand::Choose { id, epoch: Epoch(1), node, why }, &metrics.placed)
-                }
-                Decision::Place { id, node, .. } => {
-                    (InstanceCommand::Place { id, node, epoch: Epoch(1) }, &metrics.placed)
                 }
                 Decision::Refuse { id, reason, .. } => {
                     (InstanceCommand::RefusePlacement { id, reason }, &metrics.refused)

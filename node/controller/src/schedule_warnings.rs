@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Config;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET, SNAPSHOTS_SCHEDULE};
-use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::Volume;
 use basalt_model::warning::{Cause, Kind, Status, Warning};
@@ -27,9 +26,6 @@ struct Scheduled<'a> {
 /// Returns the problems with their messages.
 pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String> {
     let mut found = BTreeMap::new();
-    if view.feature_level < LEVEL_9 {
-        return found;
-    }
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     let open: BTreeMap<&Cause, &Warning> = open.map(|warning| (&warning.cause, warning)).collect();
     for one in view.ready_volumes().filter_map(scheduled) {

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::decision::warning;
 use basalt_model::instance::Instance;
-use basalt_model::level::LEVEL_9;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView, WarningId};
 use basalt_runtime::clock::Clock;
@@ -34,7 +33,7 @@ pub struct StandbyCopies {
 #[async_trait]
 impl Controller for StandbyCopies {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level >= LEVEL_9 && knows(&self.heartbeats, view) {
+        if knows(&self.heartbeats, view) {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
                     // The next pass sees the current state.
@@ -114,6 +113,7 @@ pub(super) fn words(text: &str) -> impl Iterator<Item = char> {
 #[cfg(test)]
 mod tests {
     use basalt_model::instance::{Intent, Phase, Placement, Report};
+    use basalt_model::level::FEATURE_LEVEL;
     use basalt_model::pool::{Pool, PoolStatus};
     use basalt_model::testing::{self, map};
     use basalt_model::warning::Status;
@@ -123,7 +123,7 @@ mod tests {
 
     /// Two members, of which the first one has instances with this configuration.
     fn cluster(names: &[&str], config: &[(&str, &str)]) -> ClusterState {
-        let mut state = ClusterState { feature_level: LEVEL_9, ..ClusterState::default() };
+        let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         for id in [1, 2].map(NodeId) {
             let mut member = testing::member(id, &format!("node{id}"));
             member.announced.drivers = map(&[("container", "lxc")]);

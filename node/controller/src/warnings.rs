@@ -16,8 +16,6 @@ use crate::{Controller, Wake, schedule_warnings};
 
 /// Time between two passes: a problem that lasts less than this is not worth a record.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Members below this level would refuse warnings.
-pub const LEVEL: u32 = 2;
 
 /// Records and resolves warnings.
 #[derive(Debug)]
@@ -33,24 +31,22 @@ pub struct ClusterWarnings {
 #[async_trait]
 impl Controller for ClusterWarnings {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level >= LEVEL {
-            let at = self.clock.now();
-            let mut found = warning::causes(view, &self.cluster.standing().voters, at);
-            found.extend(schedule_warnings::causes(view, at));
-            for (cause, message) in self.backups.borrow().iter() {
-                // The last backup may have failed, too.
-                let both = found.get(cause).map(|failed| format!("{failed}; {message}"));
-                found.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
-            }
-            found.extend(self.networks.borrow().clone());
-            // A removed member can no longer resolve its own warnings.
-            let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
-            let ours = |cause: &Cause| !cause.reported_by_member() || removed(cause);
-            for command in warning::updates(view, &found, ours, at, || WarningId(uuid::Uuid::new_v4())) {
-                if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
-                    tracing::debug!(%error, "cannot record a warning yet");
-                    break;
-                }
+        let at = self.clock.now();
+        let mut found = warning::causes(view, &self.cluster.standing().voters, at);
+        found.extend(schedule_warnings::causes(view, at));
+        for (cause, message) in self.backups.borrow().iter() {
+            // The last backup may have failed, too.
+            let both = found.get(cause).map(|failed| format!("{failed}; {message}"));
+            found.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
+        }
+        found.extend(self.networks.borrow().clone());
+        // A removed member can no longer resolve its own warnings.
+        let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
+        let ours = |cause: &Cause| !cause.reported_by_member() || removed(cause);
+        for command in warning::updates(view, &found, ours, at, || WarningId(uuid::Uuid::new_v4())) {
+            if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
+                tracing::debug!(%error, "cannot record a warning yet");
+                break;
             }
         }
         Wake::after(PERIOD)

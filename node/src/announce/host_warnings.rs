@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_agent::Networks;
-use basalt_controller::warnings::LEVEL;
 use basalt_model::decision::warning;
-use basalt_model::level::LEVEL_9;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, WarningId};
 use basalt_pools::grow;
@@ -93,7 +91,7 @@ impl HostWarnings {
     /// those about a pool that was not looked at.
     async fn notify(&self, blocked: Option<&Blocked>) {
         let view = self.cluster.view();
-        if view.feature_level < LEVEL || !view.members.contains_key(&self.me) {
+        if !view.members.contains_key(&self.me) {
             return;
         }
         let pools = self.pools.borrow().clone();
@@ -151,20 +149,17 @@ impl HostWarnings {
                 causes.insert(Cause { project: Some(instance.project.clone()), ..shortfall }, why);
             }
         }
-        // A leader of an older release would resolve these at once.
-        if view.feature_level >= LEVEL_9 {
-            let network = |(name, why): (&NetworkName, &String)| {
-                (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
-            };
-            causes.extend(blocked.into_iter().flatten().map(network));
-            if let Some((entity, why)) = member.zip(self.switch.borrow().clone()) {
-                causes.insert(cause(Kind::NetworkFailure, entity), why);
-            }
-            for (name, health) in pools {
-                let Some(pool) = view.pools.get(name) else { continue };
-                let reported = reported(health, grow::command(view, pool, self.me)).into_iter();
-                causes.extend(reported.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
-            }
+        let network = |(name, why): (&NetworkName, &String)| {
+            (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
+        };
+        causes.extend(blocked.into_iter().flatten().map(network));
+        if let Some((entity, why)) = member.zip(self.switch.borrow().clone()) {
+            causes.insert(cause(Kind::NetworkFailure, entity), why);
+        }
+        for (name, health) in pools {
+            let Some(pool) = view.pools.get(name) else { continue };
+            let reported = reported(health, grow::command(view, pool, self.me)).into_iter();
+            causes.extend(reported.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
         }
         for (id, why) in self.copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };

@@ -19,7 +19,6 @@ use axum::{Json, Router};
 use basalt_controller::health::{self, BEAT, Heartbeats, threshold};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::rules::{self, Grant};
-use basalt_model::level::LEVEL_9;
 use basalt_model::port::Load;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::space::PoolSpace;
@@ -42,8 +41,6 @@ const LARGEST: usize = 4 << 10;
 pub struct Beat {
     pub load1: f64,
     pub memory_available: u64,
-    /// Members of earlier releases do not report this.
-    #[serde(default)]
     pub memory_cached: u64,
     pub pool_free: BTreeMap<String, u64>,
     pub uptime_secs: u64,
@@ -142,9 +139,8 @@ async fn send(
             granted.filter(|grant| Duration::from_millis(grant.length_ms) >= length).map(|_| (standing.term, asked));
         match granted {
             Some(grant) => leases.renew(grant, asked),
-            // The next leader grants some in a moment. Below this level, nobody does.
-            None if view.feature_level >= LEVEL_9 => tick.reset_after(RETRY),
-            None => {}
+            // The next leader grants some in a moment.
+            None => tick.reset_after(RETRY),
         }
     }
 }
@@ -164,7 +160,7 @@ async fn ask(
     let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
     *kept = Some(connection);
     if head.status != StatusCode::OK {
-        // A leader of an earlier release grants none.
+        // A new leader grants none at first.
         return Ok(None);
     }
     serde_json::from_slice(&body).map(Some).map_err(|error| PortError::Internal(error.to_string()))

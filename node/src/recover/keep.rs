@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_model::level::LEVEL_9;
 use basalt_model::pool::Pool;
 use basalt_model::volume::Content;
 use basalt_model::{
@@ -64,10 +63,8 @@ impl Records {
         let (mut seen, mut stored) = (StateView::default(), Instant::now());
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
-            if view.feature_level >= LEVEL_9 {
-                self.follow(&seen, &view, &shutdown).await;
-                seen = view.clone();
-            }
+            self.follow(&seen, &view, &shutdown).await;
+            seen = view.clone();
             if stored.elapsed() > STORE {
                 self.store().await;
                 stored = Instant::now();

@@ -9,7 +9,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
-use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::pool::PoolKind;
 use basalt_model::{NodeId, PoolName, StateView, keys};
@@ -133,9 +132,6 @@ impl Recovery {
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
         if !view.initialised() {
             return Err(Error::Unavailable("this host is not part of a cluster: run `basalt init` first".into()));
-        }
-        if view.feature_level < LEVEL_9 {
-            return Err(Error::Invalid("some members run an earlier release: upgrade them first".into()));
         }
         let mut named: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();
         // Tools also name the pools that the cluster has, without a driver.

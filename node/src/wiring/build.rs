@@ -42,6 +42,7 @@ use crate::adapter::volumes::NodeVolumes;
 use crate::announce::Abilities;
 use crate::config::Config;
 use crate::diagnose::{Diagnostics, OvnConnections};
+use crate::level_guard;
 use crate::peer::client::PeerClient;
 use crate::peer::estimates::Estimates;
 use crate::peer::history::PeerHistory;
@@ -153,9 +154,10 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 /// Starts the work of the API that no request asks for.
 fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
-    spawner.spawn("trial restores", basalt_service::backup_target::verify_schedule::run(api.service()));
+    let trials = basalt_service::backup_target::verify_schedule::run(api.service());
+    spawner.spawn("trial restores", level_guard::after_rise(api.tasks.cluster.clone(), trials));
     let recorder = Recorder::new(api.service(), api.history(), Box::new(PeerHistory(peers.clone())));
-    spawner.spawn("usage history", recorder.run());
+    spawner.spawn("usage history", level_guard::after_rise(api.tasks.cluster.clone(), recorder.run()));
 }
 
 fn standbys(

@@ -23,6 +23,7 @@ use tokio::net::{TcpListener, UnixListener};
 use super::member::Services;
 use super::{control, metrics, optional_port, web};
 use crate::config::Config;
+use crate::level_guard::RequestGuard;
 use crate::peer::heartbeat::{self, Caller};
 use crate::peer::join::{self, Admission};
 use crate::peer::{backup_targets, estimates, images, live, standbys, streams, transfers, vms, volumes};
@@ -59,8 +60,9 @@ pub(super) async fn open(
     nix::unistd::chown(&socket, None, config.socket_group)
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     std::fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
-    let routes = basalt_api::router(api);
-    let router = routes.clone().merge(control::routes(services));
+    let guard = RequestGuard::new(services.cluster.clone());
+    let routes = guard.protect(basalt_api::router(api));
+    let router = routes.clone().merge(guard.protect(control::routes(services)));
     supervisor.spawn("api unix", OnExit::Fatal, {
         let stop = stop.clone();
         async move { basalt_api::serve_unix(unix, router, limits, stop).await }
@@ -70,7 +72,7 @@ pub(super) async fn open(
     let reception = Reception::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
     let console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
-    let router = console(routes.clone().merge(join::routes(admission)));
+    let router = console(routes.clone().merge(guard.protect(join::routes(admission))));
     supervisor.spawn("api tls", OnExit::Fatal, {
         let (stop, reception) = (stop.clone(), reception.clone());
         async move { basalt_api::serve_tls(public, reception, router, limits, stop).await }
@@ -92,7 +94,7 @@ pub(super) async fn open(
         supervisor.spawn(name, OnExit::Fatal, serving);
     }
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
-    let router = cluster_router(routes, api, raft, services);
+    let router = cluster_router(routes, &guard, api, raft, services);
     supervisor.spawn("cluster port", OnExit::Fatal, {
         let reception = Reception { other: Some(frames(raft.clone())), ..cluster_tls.clone().into() };
         async move { basalt_api::serve_cluster(cluster_port, reception, router, limits, stop).await }
@@ -139,13 +141,18 @@ fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
 
 /// Routes for all other traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
 /// middleware here finds out which member it is.
-fn cluster_router(routes: Router, api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
+fn cluster_router(
+    routes: Router,
+    guard: &RequestGuard,
+    api: &Arc<Api>,
+    raft: &Arc<RaftCluster>,
+    services: &Services,
+) -> Router {
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
     let callers = Arc::new(Callers { cluster: services.cluster.clone(), known: Mutex::default() });
     let internal = Router::new()
-        .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .merge(crate::peer::history::routes(api.history()))
         .merge(images::routes(services.image_cache.store.clone()))
         .merge(live::routes(services.samples.clone()))
@@ -158,7 +165,10 @@ fn cluster_router(routes: Router, api: &Arc<Api>, raft: &Arc<RaftCluster>, servi
         .merge(transfers::routes(services.pools.clone()))
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
         .merge(backup_targets::routes(services.cluster.clone()))
-        .merge(serve::member_routes(services.recovery.clone()))
+        .merge(serve::member_routes(services.recovery.clone()));
+    let internal = guard
+        .protect(internal)
+        .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .layer(middleware::from_fn_with_state(callers.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(show_certificate));
     let api = routes.layer(middleware::from_fn_with_state(callers, only_members));

@@ -52,6 +52,7 @@ use crate::adapter::telemetry::NodeTelemetry;
 use crate::announce::host_warnings::HostWarnings;
 use crate::announce::{self, Abilities};
 use crate::diagnose::OvnConnections;
+use crate::level_guard::{self, LeasesFirst};
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat;
 use crate::peer::standbys::PeerStandbys;
@@ -98,7 +99,6 @@ pub(super) struct Services {
 struct LeaderMetrics {
     scheduler: SchedulerMetrics,
     networks: NetworkMetrics,
-    failover: FailoverMetrics,
 }
 
 /// Starts all tasks once this node has an identity: immediately on a restart, later on a new host.
@@ -136,13 +136,17 @@ async fn begin(services: Services, identity: &NodeIdentity, cluster_tls: &TlsSlo
         }
     }
     let agent = agent(&services, me)?;
+    keep_leases(&services, &agent)?;
+    let stopping = services.supervisor.shutdown().token();
+    if stopping.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
+        return Ok(());
+    }
     if services.telemetry.agent.set(agent.clone()).is_err() {
         anyhow::bail!("the agent was started twice");
     }
     let metrics = LeaderMetrics {
         scheduler: SchedulerMetrics::register(&services.registry)?,
         networks: NetworkMetrics::register(&services.registry)?,
-        failover: FailoverMetrics::register(&services.registry)?,
     };
     services.tasks.spawner.spawn("ends of guests", guest_ends::publish(agent.ends(), services.tasks.events.clone()));
     watch_pools(&services)?;
@@ -178,6 +182,32 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
     }))
 }
 
+/// Starts the tasks that renew this member's lease, and grant those of others while it leads.
+fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
+    let Services { cluster, heartbeats, leases, peers, pools, space, clock, supervisor, tasks, registry, .. } =
+        services;
+    agent.follow_lease();
+    let shutdown = supervisor.shutdown().clone();
+    let beating =
+        heartbeat::run(cluster.clone(), peers.clone(), space.clone(), (heartbeats.clone(), leases.clone()), shutdown);
+    supervisor.spawn("heartbeat", OnExit::Fatal, beating);
+    let standbys =
+        PeerStandbys { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
+    let failover = Failover {
+        cluster: cluster.clone(),
+        leases: leases.clone(),
+        heartbeats: heartbeats.clone(),
+        standbys: Arc::new(standbys),
+        clock: clock.clone(),
+        round: Round::default(),
+        has_begun: false,
+        attempts: Attempts::default(),
+        takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
+    };
+    Start { cluster: cluster.clone(), supervisor }.controller("failover", LeasesFirst(failover));
+    Ok(())
+}
+
 fn watch_pools(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, space, supervisor, registry, .. } = services;
     let (cluster, pools, space) = (cluster.clone(), pools.clone(), space.clone());
@@ -206,7 +236,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
 
 fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
-    let Services { cluster, supervisor, heartbeats, leases, peers, pools, space, clock, .. } = services;
+    let Services { cluster, supervisor, pools, space, clock, .. } = services;
     let Services { abilities, image_cache, missing_facilities, overlay, links, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis = overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.chassis());
@@ -238,13 +268,11 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     supervisor.spawn("sampler", OnExit::Fatal, basalt_agent::instance::sample::run(agent));
     let reporter = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
     supervisor.spawn("network zones", OnExit::Log, reporter);
-    let copying = basalt_agent::image::replicas::run(me, cluster.clone(), image_cache, shutdown.clone());
+    let copying = basalt_agent::image::replicas::run(me, cluster, image_cache, shutdown.clone());
     supervisor.spawn("image copies", OnExit::Fatal, copying);
     supervisor.spawn("links to OVN", OnExit::Fatal, links.run(shutdown.clone()));
-    let measuring = space.clone().run(move || space::measure(&pools), shutdown.clone());
+    let measuring = space.run(move || space::measure(&pools), shutdown);
     supervisor.spawn("space of pools", OnExit::Fatal, measuring);
-    let beating = heartbeat::run(cluster, peers, space, (heartbeats, leases), shutdown);
-    supervisor.spawn("heartbeat", OnExit::Fatal, beating);
 }
 
 /// Starts the controllers, which act only while this member leads.
@@ -253,7 +281,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let (cluster, heartbeats, clock) = (|| cluster.clone(), || heartbeats.clone(), || clock.clone());
     let (findings, found) = watch::channel(network::Findings::new());
     let start = Start { cluster: cluster(), supervisor };
-    let LeaderMetrics { scheduler, networks, failover } = metrics;
+    let LeaderMetrics { scheduler, networks } = metrics;
     let placement = InstancePlacement {
         cluster: cluster(),
         heartbeats: heartbeats(),
@@ -273,26 +301,6 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     start.controller("scheduled backups", schedule);
     start.controller("shared volumes", SharedVolumes { cluster: cluster() });
     start.controller("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
-    let standbys = PeerStandbys {
-        cluster: cluster(),
-        pools: services.pools.clone(),
-        peers: services.peers.clone(),
-        clock: clock(),
-    };
-    start.controller(
-        "failover",
-        Failover {
-            cluster: cluster(),
-            leases: services.leases.clone(),
-            heartbeats: heartbeats(),
-            standbys: Arc::new(standbys),
-            clock: clock(),
-            round: Round::default(),
-            has_begun: false,
-            attempts: Attempts::default(),
-            takeovers: Takeovers::new(tasks.events.clone(), failover),
-        },
-    );
     start.controller("images", ImageUpdates::new(tasks.clone(), clock()));
     let written = telemetry.written.clone();
     start.controller("networks", LogicalNetworks::new(cluster(), Connect::live(), networks, findings, written));

@@ -288,7 +288,7 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
 
 #[tokio::test]
 async fn each_end_without_a_request_is_announced_once() {
-    let node = Node::without_agent(basalt_model::level::FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent();
     let mut ends = agent.ends();
     let [stopped, restarted, ended] = ["stopped", "restarted", "ended"].map(|name| node.create(name));

@@ -6,7 +6,6 @@ use basalt_model::command::{IdentityCommand, ImageCommand, InstanceCommand, Memb
 use basalt_model::identity::{Grant, Token};
 use basalt_model::image::Image;
 use basalt_model::instance::{Intent, Origin, Phase};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::project::Project;
 use basalt_model::{Command, Epoch, NodeId, ProjectName, Timestamp, TokenId, testing};
 
@@ -65,7 +64,7 @@ async fn an_image_that_does_not_come_holds_up_nobody_else() {
 
 #[tokio::test]
 async fn a_tenant_keeps_no_unpacked_image_without_an_instance() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let (name, config) =
         (ProjectName::default_project(), testing::map(&[("restricted", "true"), ("limits.images", "1GiB")]));
     let free = Project { config: testing::map(&[("features.images", "true")]), ..testing::project("free") };

@@ -9,7 +9,6 @@ use basalt_driver::{Drivers, InstanceDriver};
 use basalt_migration::pause::while_paused;
 use basalt_model::command::{InstanceCommand, ProjectCommand, SnapshotCommand};
 use basalt_model::instance::{Engine, Intent, Kind, Memory, Phase, StopMode};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
 use basalt_model::{
@@ -73,7 +72,7 @@ async fn a_vm_goes_on_with_its_memory_once() {
 /// Resuming the VM after that pause would discard the memory.
 #[tokio::test]
 async fn a_pause_for_a_snapshot_waits_for_a_stateful_stop() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent().for_migration();
     let id = vm(&node).await;
     node.vms.set_delay(Op::Save, Duration::from_millis(300));

@@ -2,7 +2,6 @@
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{MovePlan, Phase, Report};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_model::{Cluster, Epoch, InstanceId, NodeId, Timestamp, VolumeId, testing};
 use basalt_storage::NewVolume;
@@ -76,7 +75,7 @@ async fn a_volume_that_has_no_space_is_not_copied() {
 async fn only_what_a_move_has_left_is_removed() {
     // The second is its owner's disk, which someone has brought here.
     for (epoch, stays) in [(Epoch(2), false), (Epoch(1), true), (Epoch(3), true)] {
-        let node = Node::without_agent(FEATURE_LEVEL);
+        let node = Node::without_agent();
         let (id, data) = node.user_elsewhere();
         node.send_to(id, ME);
         node.propose(InstanceCommand::AbortMove { id, target_epoch: Epoch(2), reason: "it was cancelled".into() });

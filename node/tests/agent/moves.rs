@@ -10,7 +10,6 @@ use basalt_migration::source::vm;
 use basalt_migration::vm_transport::{Line, OutgoingId};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, StateView, Timestamp, VolumeId, testing};
 use basalt_transfer::{Library, Request};
@@ -151,7 +150,7 @@ async fn a_vm_whose_move_was_aborted_without_its_agent_is_let_go() {
 
 #[tokio::test]
 async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent();
     let id = node.vm_leaving(None).await;
     connect(&agent, id);
@@ -168,7 +167,7 @@ async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
 
 #[tokio::test]
 async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent();
     node.join();
     let mut vm = testing::instance("v1");
@@ -193,7 +192,7 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
 
 #[tokio::test]
 async fn a_vm_that_writes_too_much_is_refused_while_it_runs() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent();
     let id = node.vm_leaving(Some(1)).await;
     connect(&agent, id);

@@ -8,7 +8,6 @@ use basalt_migration::pause::{LockedVolumes, thaw_containers, while_paused};
 use basalt_migration::standby;
 use basalt_model::command::{FailoverCommand, InstanceCommand, VolumeCommand};
 use basalt_model::instance::{Engine, Intent, Kind, Phase};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{Cluster, Command, Epoch, InstanceId, testing};
@@ -34,7 +33,7 @@ async fn start(node: &Node, id: InstanceId) {
 #[tokio::test]
 async fn a_group_is_not_captured_across_a_shutdown() {
     for is_standby_round in [false, true] {
-        let node = Node::without_agent(FEATURE_LEVEL);
+        let node = Node::without_agent();
         node.join();
         let agent = node.start_agent().for_migration();
         let data = node.made(testing::volume("default", "data"), Vec::new()).await;
@@ -73,7 +72,7 @@ async fn a_group_is_not_captured_across_a_shutdown() {
 
 #[tokio::test]
 async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     node.join();
     let agent = node.start_agent().for_migration();
     let (vm, disk) = vm_with_disk(&node).await;
@@ -104,7 +103,7 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
 /// A clean shutdown resumes its VM, and a `dir` pool would copy a changing disk.
 #[tokio::test]
 async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     // Before the agent's own driver: the newest one receives the events.
     let driver = FakeDriver::of_engine(node.vms.clone(), Engine::Qemu);
     node.start_agent();
@@ -135,7 +134,7 @@ async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
 
 #[tokio::test]
 async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
-    let mut node = Node::without_agent(FEATURE_LEVEL);
+    let mut node = Node::without_agent();
     let killed = node.start_agent().for_migration();
     let (id, (vm, _)) = (node.create("c1"), vm_with_disk(&node).await);
     start(&node, id).await;
@@ -165,7 +164,7 @@ async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
 
 #[tokio::test]
 async fn exec_waits_for_the_end_of_a_snapshot_but_not_for_its_user() {
-    let node = Node::without_agent(FEATURE_LEVEL);
+    let node = Node::without_agent();
     let agent = node.start_agent().for_migration();
     let id = node.create("c1");
     start(&node, id).await;

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use basalt_model::command::{FailoverCommand, InstanceCommand, SnapshotCommand};
 use basalt_model::failover::Round;
 use basalt_model::instance::{CopyOf, Instance, Kind, Phase, Report, Spec, StopMode};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, testing};
 use basalt_node::peer::client::PeerClient;
 use basalt_node::peer::standbys::PeerStandbys;
@@ -73,7 +72,7 @@ impl Pair {
         instance.spec.devices.insert("root".into(), testing::map(&root));
         instance.spec.config =
             testing::map(&[("replication.interval", "1h"), ("volatile.uuid", &first), (GENERATION, &first)]);
-        let (mut owner, mut keeper) = (Node::begin().await, Node::without_agent(FEATURE_LEVEL));
+        let (mut owner, mut keeper) = (Node::begin().await, Node::without_agent());
         keeper.join();
         for (node, place) in [(&owner, ME), (&keeper, OTHER)] {
             node.propose(InstanceCommand::Create(Box::new(instance.clone())));

@@ -6,7 +6,6 @@ use basalt_driver::State;
 use basalt_driver::fake::Op;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, MovePlan, Phase, Report};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::target::Target;
 use basalt_model::volume::Content;
 use basalt_model::{Cluster, Command, Epoch, Generation, InstanceId, ProposeError, StateView, Timestamp, testing};
@@ -65,7 +64,7 @@ async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
 /// A recovery did not find it, because this member was away.
 #[tokio::test]
 async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
-    let mut node = Node::without_agent(FEATURE_LEVEL);
+    let mut node = Node::without_agent();
     node.join();
     let newer = elsewhere(&node, "newer", Epoch(3)).await;
     // The second time, the agent has looked at all that there was the first time.
@@ -266,28 +265,4 @@ async fn after_a_boot_a_start_is_tried_again_until_it_succeeds_or_is_given_up() 
     })
     .await;
     assert_eq!(node.settled(lost).await, (Phase::Stopped, None));
-}
-
-/// An earlier release, to which the member may still go back, deletes those that are reported as stopped.
-#[tokio::test]
-async fn an_ephemeral_instance_outlives_a_failed_start_after_a_boot() {
-    let mut node = Node::begin_at(2).await;
-    let mut instance = testing::instance("c1");
-    instance.spec.ephemeral = true;
-    let id = instance.id;
-    node.propose(InstanceCommand::Create(Box::new(instance)));
-    node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
-    node.run(id, Intent::Running);
-    assert_eq!(node.settled(id).await.0, Phase::Running);
-    node.kill_agent().await;
-    node.host.reboot().unwrap();
-    node.host.fail_next(id, Op::Start, "this member has no bridge br0").unwrap();
-    node.start_agent();
-    let phase = node
-        .until(|view| {
-            let report = view.instances.get(&id)?.current_report()?;
-            report.reason.is_some().then_some(report.phase)
-        })
-        .await;
-    assert_eq!(phase, Phase::Failed);
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use basalt_driver::fake::Op;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, Phase, StopMode};
-use basalt_model::level::{FEATURE_LEVEL, LEVEL_9};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Command, Epoch, ProposeError, testing};
 
@@ -54,35 +53,29 @@ async fn no_guest_is_stopped_for_a_snapshot_that_is_lost() {
 /// For example, it has no space to copy the snapshot.
 #[tokio::test]
 async fn a_restore_that_fails_changes_nothing() {
-    for level in [FEATURE_LEVEL, 2] {
-        let node = Node::begin_at(level).await;
-        let id = node.create("c1");
-        node.settled(id).await;
-        let snapshot = node.snapshot(id, "s0");
-        node.stage(id, snapshot).await;
-        std::fs::write(node.root(id).join("diary"), "now").unwrap();
-        node.run(id, Intent::Running);
-        node.settled(id).await;
-        let before = node.cluster.view().instances.get(&id).unwrap().spec.clone();
-        let mut spec = Box::new(before.clone());
-        spec.config.insert("user.when".into(), "then".into());
-        let temporary = node.dir.path().join("storage-pools/default/tmp");
-        std::fs::remove_dir_all(&temporary).unwrap();
-        std::fs::write(&temporary, "no directory").unwrap();
-        let stop = StopMode { force: true, timeout_secs: None };
-        node.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
-        let (phase, reason) = node.settled(id).await;
-        let after = node.cluster.view().instances.get(&id).unwrap().clone();
-        assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "now");
-        if level < LEVEL_9 {
-            assert!(phase == Phase::Failed && reason.is_some() && after.pending.restore_failed.is_none());
-            continue;
-        }
-        assert_eq!((phase, reason), (Phase::Running, None));
-        assert_eq!(after.spec, before);
-        assert!(after.pending.restore_failed.is_some());
-        assert_eq!(node.host.calls(id, Op::Start).unwrap(), 2, "it runs again");
-    }
+    let node = Node::begin().await;
+    let id = node.create("c1");
+    node.settled(id).await;
+    let snapshot = node.snapshot(id, "s0");
+    node.stage(id, snapshot).await;
+    std::fs::write(node.root(id).join("diary"), "now").unwrap();
+    node.run(id, Intent::Running);
+    node.settled(id).await;
+    let before = node.cluster.view().instances.get(&id).unwrap().spec.clone();
+    let mut spec = Box::new(before.clone());
+    spec.config.insert("user.when".into(), "then".into());
+    let temporary = node.dir.path().join("storage-pools/default/tmp");
+    std::fs::remove_dir_all(&temporary).unwrap();
+    std::fs::write(&temporary, "no directory").unwrap();
+    let stop = StopMode { force: true, timeout_secs: None };
+    node.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
+    let (phase, reason) = node.settled(id).await;
+    let after = node.cluster.view().instances.get(&id).unwrap().clone();
+    assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "now");
+    assert_eq!((phase, reason), (Phase::Running, None));
+    assert_eq!(after.spec, before);
+    assert!(after.pending.restore_failed.is_some());
+    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 2, "it runs again");
 }
 
 #[tokio::test]

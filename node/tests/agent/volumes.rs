@@ -113,26 +113,6 @@ async fn a_refresh_in_place_is_done_before_the_guest_starts() {
     assert_eq!((node.stage(copy, new).await, node.stage(copy, own).await), (Some(Stage::Ready), None));
 }
 
-/// It looks for them in the directory that has the instance's id as its name.
-#[tokio::test]
-async fn an_earlier_release_finds_the_snapshots_of_a_rebuilt_instance() {
-    let node = Node::begin_at(2).await;
-    let [source, id] = ["c1", "c2"].map(|name| node.create(name));
-    for id in [source, id] {
-        assert_eq!(node.settled(id).await, (Phase::Stopped, None));
-    }
-    let copy = Origin::Copy(Box::new(CopyOf { source, point: None, snapshots: Vec::new() }));
-    for origin in [Origin::Empty, copy] {
-        let spec = Box::new(Spec { origin, ..node.cluster.view().instances.get(&id).unwrap().spec.clone() });
-        node.propose(InstanceCommand::Rebuild { id, spec, snapshots_too: true, at: Timestamp(2), expect: None });
-        assert_eq!(node.settled(id).await, (Phase::Stopped, None));
-        let snapshot = node.snapshot(id, "s0");
-        assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
-        let all = node.dir.path().join("storage-pools/default/snapshots");
-        assert!(all.join(id.to_string()).join(snapshot.to_string()).is_dir());
-    }
-}
-
 #[tokio::test]
 async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
     let mut node = Node::begin().await;

@@ -2,7 +2,6 @@
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::Instance;
-use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, NodeId, keys};
 
@@ -81,7 +80,7 @@ pub(crate) fn away(target: &Target) -> Target {
 
 /// Whether the guest runs on while the instance is moved.
 pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
-    view.feature_level >= LEVEL_9 && instance.can_move_live() && !view.group_of(instance).is_shared()
+    instance.can_move_live() && !view.group_of(instance).is_shared()
 }
 
 /// Says why the storage volumes of an instance keep it from returning to `origin`.

@@ -51,32 +51,26 @@ fn what_can_move_moves_and_comes_back() {
 #[test]
 fn volumes_leave_and_come_back_with_their_instances() {
     let mut world = World::new();
-    // From level 10 on, shared volumes move, too.
-    world.0.feature_level = basalt_model::level::LEVEL_9;
     let status = [(NodeId(1), PoolStatus::Ready { total: 1 << 40 })].into();
     world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("q") })));
-    let [data, logs, common, apart] =
-        [("p", "data"), ("p", "logs"), ("p", "common"), ("q", "apart")].map(|volume| world.volume(volume, 1));
+    let [data, logs, apart] = [("p", "data"), ("p", "logs"), ("q", "apart")].map(|volume| world.volume(volume, 1));
     world.volume(("p", "data"), 2);
     world.add("runs", 1, true, no(), data);
     world.add("rests", 1, false, no(), logs);
-    let shares = world.add("shares", 1, true, no(), common.clone());
-    world.add("too", 1, true, no(), common);
     let alone = world.add("alone", 1, true, no(), apart);
     let why = |all: &[basalt_scheduler::Forecast], id| {
         all.iter().find(|reported| reported.id == id).unwrap().why.clone().unwrap()
     };
     let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
-    assert!(why(&reported, shares).contains("storage volume common is also used by instance too"), "{reported:?}");
     assert!(
         why(&reported, alone).contains("cannot take storage volume apart: storage pool q is not ready"),
         "{reported:?}"
     );
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    assert_eq!((world.at("runs"), world.at("shares"), world.at("alone")), ((3, true), (1, false), (1, false)));
+    assert_eq!((world.at("runs"), world.at("alone")), ((3, true), (1, false)));
     let owners = |world: &World| -> Vec<u64> { world.0.volumes.values().map(|volume| volume.owner.0).collect() };
-    assert_eq!(owners(&world), [3, world.at("rests").0, 1, 1, 2]);
+    assert_eq!(owners(&world), [3, world.at("rests").0, 1, 2]);
     assert_ne!(world.at("rests").0, 1);
     // Its name has been taken meanwhile.
     world.volume(("p", "logs"), 1);

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use basalt_model::access::{AccessCommand, AuthGroupName, Credential, Identity, IdentityId, Method};
 use basalt_model::command::IdentityCommand;
 use basalt_model::identity::{CertificateKind, Grant};
-use basalt_model::level::LEVEL_10;
-use basalt_model::{Command, Fingerprint, Generation, Rejected};
+use basalt_model::{Command, Fingerprint, Generation};
 use basalt_port::clock;
 use basalt_service::identity::{all, name};
 use basalt_service::outcome::{self, Done};
@@ -82,9 +81,6 @@ pub async fn create(call: Call, body: TlsPost) -> Result<Created, Error> {
 fn check(call: &Call, body: &TlsPost) -> Result<(), Error> {
     if !body.trust_token.is_empty() {
         return Err(Error::Refused("Client is already trusted".into()));
-    }
-    if call.view.feature_level < LEVEL_10 {
-        return Err(Rejected::FeatureLevel { needs: LEVEL_10, at: call.view.feature_level }.into());
     }
     if body.name.is_empty() || body.name.len() > 255 || body.name.chars().any(char::is_control) {
         return Err(Error::invalid("name", "must be 1 to 255 bytes long, without control characters"));

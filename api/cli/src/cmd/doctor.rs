@@ -5,7 +5,7 @@ mod archive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use basalt_client::{Client, Error, Path};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Bundle, Checkup, ERROR};
@@ -40,9 +40,6 @@ pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
         Ok(Err(error @ (Error::Connect { .. } | Error::Transport { .. }))) => {
             let hint = error.next_step().filter(|_| matches!(error, Error::Connect { .. }));
             unanswered(&client, &anyhow::Error::new(error).root_cause().to_string(), hint)
-        }
-        Ok(Err(Error::Api { code: 404, text })) if text.contains("requested path") => {
-            bail!("this member runs an earlier release without `basalt doctor`: upgrade it, or ask another member")
         }
         Ok(Err(error)) => return Err(error.into()),
     };

@@ -93,7 +93,7 @@ pub(crate) fn describe(
 
 fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
     let then = Instance { spec: spec.clone(), ..found.clone() };
-    let mut container = render::instance(view, &then, false);
+    let mut container = render::instance(view, &then);
     (container.status, container.status_code) = (Status::Stopped.as_str().into(), Status::Stopped.code());
     container.config.retain(|key, _| is_portable(key));
     container.expanded_config.retain(|key, _| is_portable(key));

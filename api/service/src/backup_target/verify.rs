@@ -12,7 +12,6 @@ use basalt_model::backup_target::{BackupTarget, Verified};
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::keys::{disk, instance, volume as volume_keys};
-use basalt_model::level::LEVEL_10;
 use basalt_model::target::Target;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{BackupTargetName, Command, InstanceId, ProjectName, VolumeId};
@@ -90,7 +89,6 @@ pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice,
         };
         let failed = outcome.as_ref().err().map(ToString::to_string);
         let verified = Verified { at: clock::now(), what: what.clone(), failed };
-        let series = series.filter(|_| call.view.feature_level >= LEVEL_10);
         call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
             .await?;
         outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {what}: {error}")))

@@ -6,7 +6,6 @@
 
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::Instance;
-use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Health, Member};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
@@ -26,9 +25,8 @@ pub(crate) const ACTION: &str = "fence";
 /// Fences the member, and says in an operation what becomes of its instances.
 ///
 /// # Errors
-/// The member is online, or not all members are upgraded.
+/// The member is online.
 pub(crate) async fn act(call: Call, member: Member) -> Outcome {
-    check_level(&call.view)?;
     if member.health == Health::Online {
         return Err(Error::Refused(format!(
             "member {} is online: evacuate it, or turn it off and wait until it is shown as offline",
@@ -50,11 +48,7 @@ pub(crate) async fn act(call: Call, member: Member) -> Outcome {
 }
 
 /// Returns what would become of each instance of the member if it were off. It may be online.
-///
-/// # Errors
-/// Not all members are upgraded.
 pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
-    check_level(&call.view)?;
     let mut copies = call.ports.telemetry.standby_copies().await;
     let lost: Vec<&Instance> = call.view.living_on(member.id).collect();
     copies.extend(basalt_scheduler::shared_copies(&call.view, &lost));
@@ -64,14 +58,6 @@ pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
         Err(why) => Fate { id, to: None, why: Some(why) },
     };
     outcome::shown(plans(&call.view, &member, successors.into_iter().map(fate)))
-}
-
-fn check_level(view: &StateView) -> Result<(), Error> {
-    if view.feature_level < LEVEL_9 {
-        Err(Error::Refused("members can be fenced once all of them are upgraded".into()))
-    } else {
-        Ok(())
-    }
 }
 
 fn plans(view: &StateView, member: &Member, fates: impl IntoIterator<Item = Fate>) -> Vec<Plan> {

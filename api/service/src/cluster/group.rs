@@ -111,7 +111,6 @@ async fn update(
     members: Option<BTreeSet<MemberName>>,
 ) -> Outcome {
     call.check_tag(|| etag::of(&show(call, group)))?;
-    // Only a change of keys needs feature level 10.
     let config = config.filter(|config| *config != group.config);
     config.iter().try_for_each(|config| spec::check(&call.view, keys::group::TABLE, config))?;
     let update = MemberCommand::UpdateGroup { name: group.name.clone(), description, members, config };

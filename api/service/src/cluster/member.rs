@@ -247,7 +247,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let member = find(&call, &name)?;
     let force = call.parameters.force;
     if force {
-        // Below feature level 10, apply does not check this.
+        // Members can also be removed below feature level 10, where apply does not check this.
         call.view.check_forced_removal(member.id)?;
     }
     call.ports.membership.remove(member.id, force).await?;

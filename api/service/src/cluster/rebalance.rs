@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use basalt_model::instance::Instance;
-use basalt_model::level::LEVEL_9;
 use basalt_port::{LiveState, clock};
 use basalt_scheduler::{Reason, Request, Step, Usage, fits};
 use basalt_types::migration::Plan;
@@ -56,9 +55,6 @@ pub async fn post(call: Call) -> Outcome {
 }
 
 fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
-    if call.view.feature_level < LEVEL_9 {
-        return Err(Error::Refused("live migration is available once all members are upgraded".into()));
-    }
     let standing = call.tasks.cluster.standing();
     if standing.leader != Some(standing.me) {
         // Without the load of the members, there would seem to be nothing to move.

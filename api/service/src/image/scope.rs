@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use basalt_model::ProjectName;
 use basalt_model::image::Image;
-use basalt_model::level::LEVEL_10;
 
 use crate::call::Call;
 use crate::error::Error;
@@ -30,7 +29,8 @@ impl Scope {
 impl Call {
     /// Returns the default options for an image that this request adds.
     pub fn image_options(&self) -> Result<ImageOptions, Error> {
-        let tenant = Some(self.project()?).filter(|_| !self.who.full() && self.view.feature_level >= LEVEL_10);
+        let project = self.project()?;
+        let tenant = if self.who.full() { None } else { Some(project) };
         Ok(ImageOptions { tenant, ..ImageOptions::of(self.image_project()?) })
     }
 

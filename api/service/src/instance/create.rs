@@ -3,7 +3,6 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::Image;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
-use basalt_model::level::LEVEL_9;
 use basalt_model::{Command, Generation, InstanceId, ProjectName, Timestamp, keys};
 use basalt_port::clock;
 use basalt_port::remote::RemoteImage;
@@ -81,14 +80,11 @@ fn defer_start(call: &Call, instance: &mut Instance) -> bool {
 
 /// Returns the command that creates an instance. If there is nothing to choose, it places it too, which saves a commit.
 fn command(call: &Call, instance: Instance) -> Command {
-    let (view, instance) = (&call.view, Box::new(instance));
-    let may_place = view.feature_level >= LEVEL_9;
-    Command::Instance(
-        match may_place.then(|| basalt_scheduler::only_member(view, &call.loads(), &instance)).flatten() {
-            Some(node) => InstanceCommand::CreateOn { instance, node },
-            None => InstanceCommand::Create(instance),
-        },
-    )
+    let instance = Box::new(instance);
+    Command::Instance(match basalt_scheduler::only_member(&call.view, &call.loads(), &instance) {
+        Some(node) => InstanceCommand::CreateOn { instance, node },
+        None => InstanceCommand::Create(instance),
+    })
 }
 
 /// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the

@@ -8,7 +8,6 @@ pub(crate) mod send;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, MovePlan, Phase, Spec};
 use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
-use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::target::Target;
 use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
@@ -94,7 +93,6 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         _ if !instance.runs() => Guest::Down,
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
         Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
-        None if view.feature_level < LEVEL_9 => stops("not all members are upgraded yet"),
         None if instance.can_move_live() => {
             view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
         }

@@ -2,7 +2,6 @@
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Cause, Instance, Origin, Placed};
-use basalt_model::level::LEVEL_10;
 use basalt_model::{ClusterState, Command, Epoch};
 use basalt_scheduler::{Choice, first_choice};
 use basalt_types::instance::{Post, Source};
@@ -44,10 +43,7 @@ pub fn explained(call: &Call, instance: &Instance) -> Option<Placement> {
 
 /// Previews a creation on a copy of the state.
 pub fn plan(call: &Call, mut body: Post) -> Shown<Plan> {
-    // A leader of an earlier release does not know the question.
-    if call.view.feature_level >= LEVEL_10 {
-        call.on_leader()?;
-    }
+    call.on_leader()?;
     if body.source.kind == "migration" || body.source.refresh {
         return Err(Error::invalid("source", "only a new instance from an image, a copy or none can be planned"));
     }

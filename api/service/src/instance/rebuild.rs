@@ -29,8 +29,8 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     let remote_copy = image_source::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
     let Some(wanted) = remote_copy else {
         let spec = rebuilt(&call, &instance, &source)?;
-        let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
-        return finish(&call, instance, "Rebuilding instance", epoch);
+        let epoch = begin(&call, &instance, spec).await?;
+        return finish(&call, instance, epoch);
     };
     // Everything except the image is checked before the response.
     if call.view.snapshots_of(instance.id).next().is_some() {
@@ -38,7 +38,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     }
     let requests = cached(&call, &wanted)?;
     let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
-    stopped::check(&call, &instance, &request(&instance, (empty, false)), running::REBUILD)?;
+    stopped::check(&call, &instance, &request(&instance, empty), running::REBUILD)?;
     let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
     call.start(new, |call, handle| async move {
         let mut call = call;
@@ -48,7 +48,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
         let instance = call.instance(&name)?;
         delete::may_be_replaced(&call, &instance)?;
         let spec = rebuilt(&call, &instance, &image_source::local(&fingerprint))?;
-        let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
+        let epoch = begin(&call, &instance, spec).await?;
         done(&call, &instance, epoch, &handle).await
     })
 }
@@ -79,26 +79,26 @@ fn said(image: &Image) -> impl Iterator<Item = (String, String)> {
     own.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
 }
 
-/// Returns the command that rebuilds the instance as `spec` says; the flag allows to replace its snapshots.
-fn request(instance: &Instance, (mut spec, snapshots_too): (Spec, bool)) -> Command {
+/// Returns the command that rebuilds the instance as `spec` says.
+fn request(instance: &Instance, mut spec: Spec) -> Command {
     volatile::change_past(&mut spec.config);
     let (id, expect) = (instance.id, Some(instance.generation));
-    let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too, at: clock::now(), expect };
+    let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too: false, at: clock::now(), expect };
     Command::Instance(rebuild)
 }
 
-/// Requests a rebuild and returns its epoch. `why` is the refusal if the instance runs.
-pub(crate) async fn begin(call: &Call, instance: &Instance, wanted: (Spec, bool), why: &str) -> Result<Epoch, Error> {
-    let command = request(instance, wanted);
-    stopped::check(call, instance, &command, why)?;
+/// Requests a rebuild and returns its epoch.
+async fn begin(call: &Call, instance: &Instance, spec: Spec) -> Result<Epoch, Error> {
+    let command = request(instance, spec);
+    stopped::check(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
     // The rebuild may have failed by now, but no epoch is given out twice.
     let found = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     found.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }
 
-pub(crate) fn finish(call: &Call, instance: Instance, description: &'static str, epoch: Epoch) -> Outcome {
-    let new = call.instance_operation(description, &instance);
+fn finish(call: &Call, instance: Instance, epoch: Epoch) -> Outcome {
+    let new = call.instance_operation("Rebuilding instance", &instance);
 
     call.start(new, |call, handle| async move { done(&call, &instance, epoch, &handle).await })
 }

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{CopyOf, Instance, Kind, Origin, Spec};
+use basalt_model::instance::{CopyOf, Instance, Kind, Spec};
 use basalt_model::keys::disk::SOURCE;
 use basalt_model::keys::instance::VOLATILE;
-use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{ClusterState, Command, InstanceName, PoolName, ProjectName, SnapshotId, SnapshotName, Timestamp};
+use basalt_model::{ClusterState, Command, InstanceName, ProjectName, SnapshotId, SnapshotName, Timestamp};
 use basalt_types::instance::Post;
 use serde_json::Map;
 
-use super::rebuild::{begin, finish, reachable};
+use super::rebuild::reachable;
 use super::{copy, delete, refresh_config, shared_volumes, stopped};
 use crate::call::Call;
 use crate::error::Error;
@@ -34,36 +33,20 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     delete::may_be_replaced(&call, &target)?;
     reachable(&call, &target)?;
     let project: ProjectName = call.project()?;
-    let (source, point, from) = copy::source(&call, &project, &body)?;
+    let (source, point, _) = copy::source(&call, &project, &body)?;
     if source.id == target.id {
         return Err(Error::invalid("source.source", "an instance cannot be refreshed from itself"));
     }
-    readable(&call, &source, &target, point.is_none())?;
+    readable(&call, &source, point.is_none())?;
     let alone = point.is_some() || body.source.instance_only || body.source.container_only;
-    if call.view.feature_level >= LEVEL_9 {
-        let (snapshots, obsolete) = if alone {
-            Default::default()
-        } else {
-            differences(&call, (&source, &target), body.source.refresh_exclude_older)
-        };
-        let (wanted, warnings) = configuration(&call, (&source, &target), &body)?;
-        let content = (CopyOf { source: source.id, point, snapshots }, obsolete);
-        return outcome::warned(in_place(call, target, content, wanted).await, warnings);
-    }
-    if alone && call.view.snapshots_of(target.id).next().is_some() {
-        // They belong to the volume that members of earlier releases replace.
-        return Err(Error::Refused(format!(
-            "Instance {} has snapshots, which a refresh cannot keep: copy to a new name, delete them, or refresh \
-             without --instance-only, which replaces them with those of {}",
-            target.name, source.name
-        )));
-    }
-    let snapshots = if alone { Vec::new() } else { copy::snapshots(&call, &source) };
-    let mut spec = target.spec.clone();
-    spec.origin = Origin::Copy(Box::new(CopyOf { source: source.id, point, snapshots }));
-    spec.describe_image(from.about_image());
-    let epoch = begin(&call, &target, (spec, !alone), RUNS).await?;
-    finish(&call, target, "Refreshing instance", epoch)
+    let (snapshots, obsolete) = if alone {
+        Default::default()
+    } else {
+        differences(&call, (&source, &target), body.source.refresh_exclude_older)
+    };
+    let (wanted, warnings) = configuration(&call, (&source, &target), &body)?;
+    let content = (CopyOf { source: source.id, point, snapshots }, obsolete);
+    outcome::warned(in_place(call, target, content, wanted).await, warnings)
 }
 
 /// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
@@ -169,22 +152,16 @@ async fn in_place(
 }
 
 /// Checks that the source can be copied. `present` says that its present state is copied, not a snapshot.
-fn readable(call: &Call, source: &Instance, target: &Instance, present: bool) -> Result<(), Error> {
-    if present && source.runs() && source.spec.kind == Kind::VirtualMachine && !copied_at_once(call, source, target) {
+fn readable(call: &Call, source: &Instance, present: bool) -> Result<(), Error> {
+    if present && source.runs() && source.spec.kind == Kind::VirtualMachine && !copied_at_once(call, source) {
         let why = format!("Virtual machine {} is running: stop it first, or copy one of its snapshots", source.name);
         return Err(Error::Refused(why));
     }
     reachable(call, source)
 }
 
-/// Whether the disk copy is a point-in-time copy, unaffected by a running VM. Members of earlier releases can do that
-/// only within a pool.
-fn copied_at_once(call: &Call, source: &Instance, target: &Instance) -> bool {
-    let place = |instance: &Instance| {
-        let (node, _) = instance.placement.owner()?;
-        Some((node, call.view.root_pool(&instance.project, &instance.spec)?))
-    };
-    let at_once = |pool: &PoolName| call.view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());
-    let is_near = call.view.feature_level >= LEVEL_9 || place(source) == place(target);
-    is_near && place(source).is_some_and(|(_, pool)| at_once(&pool))
+/// Whether the disk copy is a point-in-time copy, unaffected by a running VM.
+fn copied_at_once(call: &Call, source: &Instance) -> bool {
+    let pool = call.view.root_pool(&source.project, &source.spec).and_then(|name| call.view.pools.get(&name));
+    source.placement.owner().is_some() && pool.is_some_and(|pool| pool.kind.copies_at_once())
 }

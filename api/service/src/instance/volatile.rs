@@ -17,7 +17,6 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::{disk, instance as keys, volume};
-use basalt_model::level::LEVEL_9;
 use basalt_model::{ClusterState, Command, StateView};
 use basalt_types::{Devices, Map};
 
@@ -47,12 +46,8 @@ fn is_free(key: &str) -> bool {
 }
 
 /// Returns the ETag of an instance. A change of volatile keys alone does not make an edit fail.
-pub fn tag(view: &StateView, instance: &Instance) -> String {
+pub fn tag(instance: &Instance) -> String {
     let edited = etag::of(&render::editable(instance));
-    // Members of earlier releases compare the whole ETag.
-    if view.feature_level < LEVEL_9 {
-        return edited;
-    }
     let config = &instance.spec.config;
     let own: Vec<_> = config.iter().filter(|(key, _)| keys::VOLATILE.rest(key).is_some()).collect();
     format!("{edited}-{}", &etag::of(&own)[..8])
@@ -144,7 +139,7 @@ pub(crate) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
 /// Whether the client has read the current volatile keys; `None` if there is no ETag with a part for them.
 fn has_read(call: &Call, instance: &Instance) -> Option<bool> {
     let given = call.parameters.tag.as_deref().filter(|tag| tag.contains('-'))?;
-    Some(given == tag(&call.view, instance))
+    Some(given == tag(instance))
 }
 
 /// Returns the other instance that a configuration was read from: after `copy --refresh`, the stock clients send that

@@ -5,7 +5,6 @@
 
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::pool;
-use basalt_model::level::LEVEL_9;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::{Command, NodeId};
 use basalt_types::Map;
@@ -92,9 +91,6 @@ async fn grow(
             (None, _) => return refused("cannot be changed once the pool exists"),
             (Some(_), None) => {
                 return refused("can only be changed for one member at a time: specify it with --target");
-            }
-            (Some(_), Some(_)) if call.view.feature_level < LEVEL_9 => {
-                return refused("cannot be changed while some members run an earlier release: upgrade them first");
             }
             (Some(asked), Some(node)) => size = Some((node, asked.clone())),
         }

@@ -3,7 +3,6 @@
 use basalt_model::keys::project::{
     LIMITS_BACKUPS, LIMITS_DISK, LIMITS_SNAPSHOTS, RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS,
 };
-use basalt_model::level::LEVEL_10;
 use basalt_model::pool::PoolKind;
 use basalt_model::project::Project;
 use basalt_model::quota::{self, Resource};
@@ -17,7 +16,7 @@ pub(super) fn warnings(state: &ClusterState, project: &Project, present: Option<
 
 fn gaps(state: &ClusterState, project: &Project) -> Vec<String> {
     let is_set = |key: &str| project.config.contains_key(key);
-    if state.feature_level < LEVEL_10 || !restriction::restricted(project) || !is_set(LIMITS_DISK.name()) {
+    if !restriction::restricted(project) || !is_set(LIMITS_DISK.name()) {
         return Vec::new();
     }
     let kept = [("snapshots", RESTRICTED_SNAPSHOTS, LIMITS_SNAPSHOTS), ("backups", RESTRICTED_BACKUPS, LIMITS_BACKUPS)];

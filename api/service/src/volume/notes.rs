@@ -1,13 +1,12 @@
 //! The description and user keys of a root volume. It has no record of its own, so its instance stores them in a volatile
 //! key: they survive moves, restores and changes of the instance, and a copy starts without them.
 
+use basalt_model::Command;
 use basalt_model::access::Need;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::VOLATILE_VOLUME_NOTES;
 use basalt_model::keys::volume::USER;
-use basalt_model::level::LEVEL_10;
-use basalt_model::{Command, Rejected};
 use basalt_types::Map;
 use basalt_types::volume::Put;
 
@@ -32,9 +31,6 @@ pub fn tag(instance: &Instance) -> String {
 
 pub(super) async fn change(mut call: Call, instance: &Instance, body: Put, replaces: bool) -> Outcome {
     call.require(Need::Edit, &instance.project)?;
-    if call.view.feature_level < LEVEL_10 {
-        return Err(Rejected::FeatureLevel { needs: LEVEL_10, at: call.view.feature_level }.into());
-    }
     call.check_tag(|| tag(instance))?;
     let (description, config) = if replaces { Default::default() } else { of(instance) };
     let description = body.description.unwrap_or(description);

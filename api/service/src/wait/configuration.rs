@@ -4,7 +4,6 @@ use std::time::Duration;
 
 pub use basalt_model::decision::warning::waits_for_start;
 use basalt_model::instance::{Instance, Phase, Spec};
-use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::{Generation, InstanceId, StateView};
 use basalt_port::error::HINT;
@@ -18,7 +17,7 @@ const WAITS: &str = "saved, but not yet applied: ";
 /// Whether a running guest follows a change of its configuration. The texts are for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The change is applied, or the guest is not running, or its owner's release does not report this.
+    /// The change is applied, or the guest is not running.
     AppliedVersions,
     /// Not yet. The text says when it will.
     Late(String),
@@ -42,7 +41,7 @@ pub async fn configured(
         Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
     };
     let followed = until(tasks, |view| {
-        let Some((instance, owner)) = reporting(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
+        let Some((instance, owner)) = with_owner(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
         let Some(report) = instance.current_report() else { return Some(Ok(Outcome::AppliedVersions)) };
         match report.phase {
             Phase::Stopped | Phase::Failed => Some(Ok(Outcome::AppliedVersions)),
@@ -57,7 +56,7 @@ pub async fn configured(
     });
     match tokio::time::timeout(limit, followed).await {
         Ok(outcome) => outcome,
-        Err(_) => Ok(match reporting(&tasks.view(), id) {
+        Err(_) => Ok(match with_owner(&tasks.view(), id) {
             Some((_, owner)) => late(owner, "has finished its other work"),
             None => Outcome::AppliedVersions,
         }),
@@ -120,11 +119,11 @@ fn parts(reason: &str) -> impl Iterator<Item = &str> {
     reason.split(HINT).next().unwrap_or_default().split("; ")
 }
 
-/// Returns the instance and its owner, if the owner reports on the guest.
-fn reporting(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
+/// Returns the instance and its owner.
+fn with_owner(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
     let instance = view.instances.get(&id)?;
     let owner = view.members.get(&instance.placement.owner()?.0)?;
-    (owner.announced.feature_level >= LEVEL_9).then_some((instance, owner))
+    Some((instance, owner))
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 mod volumes;
 
 use basalt_model::target::Target;
-use basalt_service::instance::import::volumes::check_supported;
 use basalt_service::instance::import::{ImportOptions, owner, restore};
 use basalt_service::instance::new_instance;
 use basalt_service::outcome::Outcome;
@@ -18,9 +17,6 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
     let files = call.query("files").map(several::lengths).transpose()?;
-    if files.is_some() {
-        check_supported(&call.view)?;
-    }
     let with_volumes = match target {
         Target::Any => volumes::member(&call, &project, files.is_some()).await?,
         Target::Member(_) | Target::Group(_) => None,

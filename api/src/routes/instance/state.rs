@@ -49,7 +49,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
         }
         telemetry.live().await.remove(&instance.id)
     };
-    let state = render::state(render::status(&call.view, &instance, live.is_some()), live.as_ref());
+    let state = render::state(render::status(&call.view, &instance), live.as_ref());
     let standby_age = telemetry.standby_ages().await.remove(&instance.id);
     reply::sync(State { standby_age, standby_warnings: call.view.standby_warnings(&instance), ..state })
 }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use basalt_model::command::{InstanceCommand, MemberCommand, NetworkCommand};
+use basalt_model::command::{InstanceCommand, NetworkCommand};
 use basalt_model::instance::Report;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Command, NetworkName, NodeId};
@@ -14,7 +14,7 @@ use basalt_port::HostPart;
 use serde_json::json;
 
 use crate::access::{listen, tenant};
-use crate::world::{World, eventually, member, offline};
+use crate::world::{World, eventually, offline};
 
 impl World {
     /// Returns how many members were asked for a part of their host since the last call.
@@ -111,13 +111,10 @@ async fn members_that_are_away_do_not_hold_up_a_change() {
 async fn only_members_with_something_to_do_are_asked() {
     let world = World::of(3).await;
     let client = world.client();
-    let mut old = member(3).announced;
-    old.feature_level = 2;
-    world.propose(Command::Member(MemberCommand::Announce { id: NodeId(3), announcement: Box::new(old) })).await;
     client.patch("/1.0/networks/basaltbr0", json!({"description": "x", "config": {"user.a": "b"}})).await.ok();
     assert_eq!(world.asked(HostPart::Networks), 0, "members use neither");
     client.patch("/1.0/networks/basaltbr0", json!({"config": {"bridge.mtu": "1400"}})).await.ok();
-    assert_eq!(world.asked(HostPart::Networks), 2, "a member of an older release does not know the question");
+    assert_eq!(world.asked(HostPart::Networks), 3);
     client.post("/1.0/network-acls", json!({"name": "web"})).await.ok();
     client.patch("/1.0/network-acls/web", json!({"description": "x"})).await.ok();
     client.post("/1.0/network-zones", json!({"name": "lab.example"})).await.ok();
@@ -126,7 +123,7 @@ async fn only_members_with_something_to_do_are_asked() {
     client.patch("/1.0/network-acls/web", json!({"description": "y"})).await.ok();
     let forward = json!({"listen_address": "192.0.2.1", "config": {"target_address": "10.99.0.5"}});
     client.post("/1.0/networks/basaltbr0/forwards", forward).await.ok();
-    assert_eq!(world.asked(HostPart::Networks), 6);
+    assert_eq!(world.asked(HostPart::Networks), 9);
     client.patch("/1.0", json!({"config": {"core.dns_address": "192.0.2.9"}})).await.ok();
     let record = json!({"name": "www", "entries": [{"type": "A", "value": "192.0.2.7"}]});
     client.post("/1.0/network-zones/lab.example/records", record).await.ok();

@@ -15,7 +15,7 @@ const MAX_ADDRESSES: usize = 16;
 pub(super) fn row(view: &StateView, instance: &Instance, addresses: Option<&Vec<String>>) -> Row {
     let spec = &instance.spec;
     let value = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
-    let status = render::status(view, instance, addresses.is_some());
+    let status = render::status(view, instance);
     let runs = matches!(status, Status::Running | Status::Frozen);
     let tags = value(&keys::USER.with("tags")).split(|c: char| c == ',' || c.is_whitespace());
     Row {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, Intent, Phase, Report, StopMode};
-use basalt_model::level::LEVEL_9;
 use basalt_model::volume::Job;
 use basalt_model::{Command, InstanceId, ProposeError, Rejected, SnapshotId, StateView, Timestamp};
 use basalt_step::StepError;
@@ -100,11 +99,8 @@ async fn settle_failure(
         None => error,
     };
     // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
-    let goes_on = step == HostStep::Start
-        && settled(wanted)
-        && error.is_of_host()
-        && !is_lost_if_stopped(ctx, wanted)
-        && host::waits_since_boot(ctx, instance).await;
+    let goes_on =
+        step == HostStep::Start && settled(wanted) && error.is_of_host() && host::waits_since_boot(ctx, instance).await;
     let undone = undone(wanted, instance, step);
     let consequence = match consequence(wanted, step, &error) {
         _ if goes_on => Consequence::Report(Phase::Stopped, true),
@@ -154,18 +150,12 @@ async fn settle_failure(
 /// proceed: a guest that was running starts again.
 fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     let HostStep::Volume(VolumeStep::RunJob(number)) = step else { return None };
-    // Below feature level 9, the configuration is that of the snapshot now.
+    // A restore that was requested below feature level 9 has replaced the configuration for good.
     (!restores(wanted) || instance.pending.former_spec.is_some()).then_some(number)
 }
 
 fn restores(wanted: &Desired) -> bool {
     wanted.job.as_ref().and_then(Job::restores).is_some()
-}
-
-/// Whether an earlier release, to which this member may still go back, would delete the instance if it were reported as
-/// stopped.
-fn is_lost_if_stopped(ctx: &Context, wanted: &Desired) -> bool {
-    wanted.ephemeral && ctx.cluster.view().feature_level < LEVEL_9
 }
 
 /// Whether the volume is still there that a rebuild was to replace.
@@ -197,7 +187,7 @@ pub(super) async fn report_down_since_boot(
     why: &StepError,
 ) -> Result<(), StepError> {
     let is_shown_up = wanted.report.as_ref().is_some_and(|held| matches!(held.phase, Phase::Running | Phase::Frozen));
-    if !is_shown_up || is_lost_if_stopped(ctx, wanted) || !host::waits_since_boot(ctx, instance).await {
+    if !is_shown_up || !host::waits_since_boot(ctx, instance).await {
         return Ok(());
     }
     let status = Status { phase: Phase::Stopped, made: true, reason: Some(why.to_string()) };

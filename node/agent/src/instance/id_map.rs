@@ -12,7 +12,6 @@ use basalt_driver::IdMap;
 use basalt_model::id_map::{HostIds, parse_host_ids};
 use basalt_model::instance::{Config, Instance, Intent};
 use basalt_model::keys::instance as keys;
-use basalt_model::level::LEVEL_9;
 use basalt_model::{InstanceId, NodeId, StateView};
 use basalt_step::StepError;
 
@@ -44,15 +43,10 @@ pub(super) struct IdMapOptions {
 }
 
 impl IdMapOptions {
-    pub(super) fn of(config: &Config, feature_level: u32, moves_files: bool) -> Self {
+    pub(super) fn of(config: &Config, moves_files: bool) -> Self {
         let asked = keys::SECURITY_IDMAP_SIZE.text(config).is_some();
         let size = keys::SECURITY_IDMAP_SIZE.of(config);
-        let sizes = match () {
-            // Members of earlier releases know no other size, and the container may move to one.
-            () if feature_level < LEVEL_9 => vec![SMALL],
-            () if asked => vec![size],
-            () => vec![size, SMALL],
-        };
+        let sizes = if asked { vec![size] } else { vec![size, SMALL] };
         IdMapOptions {
             shared: !keys::SECURITY_IDMAP_ISOLATED.of(config),
             base: keys::SECURITY_IDMAP_BASE.of(config),

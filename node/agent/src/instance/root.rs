@@ -3,31 +3,15 @@
 use basalt_model::ClusterState;
 use basalt_model::device::Root;
 use basalt_model::instance::Instance;
-use basalt_model::level::LEVEL_9;
 use basalt_pools::layout::root_volume;
-use basalt_step::StepError;
-use basalt_storage::{NewVolume, Store};
+use basalt_storage::NewVolume;
 
 use crate::instance::plan::Desired;
 
 /// Returns the root volume that an instance must get. One of an earlier epoch that it replaces stays until it is
-/// complete. While the member may still go back to an earlier release, that one is removed first: such a release does
-/// not find the snapshots of a volume that has replaced another. The caller holds the lock on the volume.
-pub(crate) async fn new_volume(
-    store: &Store,
-    view: &ClusterState,
-    instance: &Instance,
-    wanted: &Desired,
-    root: &Root,
-) -> Result<NewVolume, StepError> {
-    let replaces = wanted.rebuild && view.feature_level >= LEVEL_9;
-    if wanted.rebuild && !replaces {
-        let found = store.volumes.find(wanted.id.into()).await?;
-        if found.is_some_and(|found| found.epoch < wanted.epoch) {
-            store.volumes.destroy(wanted.id.into()).await?;
-        }
-    }
-    Ok(NewVolume { replaces, ..root_volume(view, instance, wanted.epoch, root) })
+/// complete.
+pub(crate) fn new_volume(view: &ClusterState, instance: &Instance, wanted: &Desired, root: &Root) -> NewVolume {
+    NewVolume { replaces: wanted.rebuild, ..root_volume(view, instance, wanted.epoch, root) }
 }
 
 #[cfg(test)]

@@ -134,7 +134,6 @@ fn everything_comes_back_with_what_it_needs() {
 #[test]
 fn no_quota_keeps_anything_behind() {
     let (mut state, mut finds) = (fresh(), finds());
-    state.feature_level = basalt_model::level::LEVEL_10;
     let safe = basalt_model::pool::Pool { kind: PoolKind::Btrfs, ..testing::pool("safe") };
     apply(&mut state, &Command::Pool(PoolCommand::Add(safe)));
     let update = |limit: &str| {
@@ -236,14 +235,8 @@ fn records_are_checked_like_requests() {
 
 #[test]
 fn an_instance_gets_its_address_back() {
-    let upgraded = |mut state: ClusterState| {
-        state.feature_level = basalt_model::level::LEVEL_10;
-        for id in [A, B] {
-            state.members.get_mut(&id).unwrap().announced.feature_level = basalt_model::level::LEVEL_10;
-        }
-        state
-    };
-    let (mut before, mut state) = (upgraded(old()), upgraded(fresh()));
+    let mut before = old();
+    let mut state = fresh();
     let name = before.networks.keys().next().unwrap().clone();
     let config = map(&[("ipv4.address", "10.9.0.1/24"), ("bridge.scope", "cluster")]);
     let (network, device) = (name.clone(), "eth0".to_owned());

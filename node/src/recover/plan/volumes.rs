@@ -3,7 +3,6 @@
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
 use basalt_model::instance::{Instance, Intent, Origin, Placement, Run, Spec};
-use basalt_model::level::LEVEL_10;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::target::Target;
 use basalt_model::volume::{self, CustomVolume};
@@ -58,11 +57,7 @@ impl Planner {
         };
         let there = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
         let (late, incoming) = fitting(there.cloned().collect());
-        let import = if self.state.feature_level >= LEVEL_10 {
-            InstanceCommand::Recover { instance: Box::new(fresh), snapshots: incoming }
-        } else {
-            InstanceCommand::Import { instance: Box::new(fresh), snapshots: incoming }
-        };
+        let import = InstanceCommand::Recover { instance: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Instance(import)) {
             return;
         }

@@ -12,7 +12,6 @@ use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::Instance;
 use basalt_model::keys::disk;
 use basalt_model::keys::volume::VOLATILE_RESTORES;
-use basalt_model::level::LEVEL_10;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::{CustomVolume, Report};
 use basalt_model::{ClusterState, Command, PoolName, StateView, VolumeId, VolumeName, device};
@@ -65,9 +64,6 @@ impl NewVolumes {
         alternative: &'static str,
     ) -> Result<Self, Error> {
         let saved = index.volumes.clone();
-        if !saved.is_empty() {
-            check_level(&call.view, alternative)?;
-        }
         let preview = call.clone();
         let mut planned = NewVolumes { preview, index, volumes: Vec::new(), warnings: Vec::new(), alternative };
         for (volume, file) in saved.iter().zip(files) {
@@ -181,15 +177,6 @@ impl NewVolumes {
             Err(error) => Err(undo(call, &begun, error).await),
         }
     }
-}
-
-/// Refuses to restore volumes with an instance while a member may be unable to.
-pub(crate) fn check_level(view: &StateView, alternative: &str) -> Result<(), Error> {
-    if view.feature_level < LEVEL_10 {
-        let why = format!("the backup includes storage volumes: upgrade all members first, or use `{alternative}`");
-        return Err(Error::Refused(why));
-    }
-    Ok(())
 }
 
 fn refers_to(properties: &Map, volume: &AttachedVolume) -> bool {

@@ -5,18 +5,9 @@ use basalt_model::{MemberName, NodeId, PoolName, ProjectName, StateView, VolumeN
 use basalt_port::backups::BackupFile;
 use basalt_types::backup_file::{AttachedVolume, Index};
 
-use super::new_volumes::check_level;
 use crate::error::Error;
 
 pub(super) const WITHOUT_VOLUMES: &str = "basalt import --without-volumes";
-
-/// Checks that every member can take the files of volumes together with that of an instance.
-///
-/// # Errors
-/// A member may run an earlier release, which would take them all for one file.
-pub fn check_supported(view: &StateView) -> Result<(), Error> {
-    check_level(view, WITHOUT_VOLUMES)
-}
 
 /// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from the
 /// list, and returned as left out.

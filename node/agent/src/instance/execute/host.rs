@@ -388,17 +388,17 @@ async fn ensure_volume(
         Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, (&root.pool, &store), fingerprint).await?,
         Origin::Copy(copy) => {
             let _held = ctx.pools.lock(wanted.id).write().await;
-            let to = new_volume(&store, view, instance, wanted, &root).await?;
+            let to = new_volume(view, instance, wanted, &root);
             return volume::copy(ctx, Volume::root(view, instance), &copy.as_ref().into(), &to).await;
         }
         Origin::External => {
             let _held = ctx.pools.lock(wanted.id).write().await;
-            let volume = new_volume(&store, view, instance, wanted, &root).await?;
+            let volume = new_volume(view, instance, wanted, &root);
             return ctx.incoming_volumes.accept(&store, &volume).await;
         }
     };
     let _held = ctx.pools.lock(wanted.id).write().await;
-    let volume = new_volume(&store, view, instance, wanted, &root).await?;
+    let volume = new_volume(view, instance, wanted, &root);
     store.volumes.ensure(&volume, origin).await?;
     Ok(())
 }

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use basalt_model::instance::{Phase, Placement, Report};
-use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, Generation, ProjectName, Timestamp, Version};
 
@@ -33,7 +32,7 @@ fn view(instances: &[&Instance]) -> StateView {
 }
 
 fn options(config: &[(&str, &str)]) -> IdMapOptions {
-    IdMapOptions::of(&map(config), FEATURE_LEVEL, false)
+    IdMapOptions::of(&map(config), false)
 }
 
 fn range(base: u32, size: u32) -> IdMap {
@@ -51,8 +50,7 @@ fn ranges_of_different_sizes_do_not_overlap() {
     assert_eq!(choose(&new, &options(&[("security.idmap.size", "3000000")])), range(3_000_000, 3_000_000));
     assert_eq!(choose(&new, &options(&[])), range(3_000_000, WIDE), "its own range, made smaller");
     // Where files would have to change owners, a container keeps the range that it has.
-    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), FEATURE_LEVEL, true)), range(1_000_000, SMALL));
-    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), 2, false)), range(1_000_000, SMALL));
+    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), true)), range(1_000_000, SMALL));
     assert_eq!(choose(&old, &options(&[])), range(1_000_000, WIDE), "it grows where it is");
     assert_eq!(choose(&new, &options(&[("raw.idmap", "uid 3000005 7")])), range(2_000_000, WIDE));
 }
@@ -98,7 +96,7 @@ fn numbers_of_running_containers_are_refused() {
 fn files_that_change_owners_need_a_range_above_all_ids() {
     let new = instance("new", &[]);
     let choose = |config: &[(&str, &str)]| {
-        let options = IdMapOptions::of(&map(config), FEATURE_LEVEL, true);
+        let options = IdMapOptions::of(&map(config), true);
         IdMaps::default().choose(&view(&[&new]), ME, &new, &options).map_err(|refused| refused.to_string())
     };
     assert_eq!(choose(&[("security.idmap.base", "100000")]), Ok(range(100_000, SMALL)));

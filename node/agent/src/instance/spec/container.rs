@@ -64,7 +64,7 @@ pub(super) async fn choose(
         let why = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
         return Err(StepError::Refused(why));
     }
-    let options = IdMapOptions::of(config, view.feature_level, !root.idmap_mounts);
+    let options = IdMapOptions::of(config, !root.idmap_mounts);
     let mut ids = agent.id_maps.choose(view, ctx.me, instance, &options)?;
     if runs && let Some(held) = id_map::recorded(instance).filter(|held| *held != ids) {
         ids = agent.id_maps.keep(instance.id, held);

@@ -7,7 +7,6 @@ use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::keys::parse::is_true;
-use basalt_model::level::LEVEL_10;
 use basalt_model::limit::{Cpu, most_processors};
 use basalt_model::{ClusterState, microvm};
 use basalt_step::StepError;
@@ -74,8 +73,7 @@ pub(super) fn build(
             false => FirmwareKind::Uefi,
         },
         windows,
-        // Members of earlier releases cannot resume a VM that has them.
-        hyper_v: windows && (view.feature_level >= LEVEL_10 || !keys::MIGRATION_STATEFUL.of(config)),
+        hyper_v: windows,
         cpu_baseline: Box::new(view.cpu_baseline(instance)),
         nested: keys::HARDWARE_NESTED.of(config),
         // A VM whose memory can be saved cannot have directories anyway.
