@@ -5,7 +5,6 @@
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
-use basalt_model::level::LEVEL_9;
 use basalt_model::limit::{Cpu, most_processors};
 use basalt_model::restriction::check_vm_directories;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
@@ -96,14 +95,8 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
         device.check_engine(spec.default_engine()).map_err(|wrong| invalid_device(name, wrong))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
-            let allowed = if state.feature_level < LEVEL_9 {
-                Err("some members run a release that cannot share directories with virtual machines: upgrade them \
-                     first"
-                    .into())
-            } else {
-                check_vm_directories(state, project)
-            };
-            allowed.map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
+            check_vm_directories(state, project)
+                .map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
         }
     }
     Ok(())

@@ -16,7 +16,6 @@ use basalt_driver::{Guest, GuestSpec, GuestStatus, Limits};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Config, Instance, Kind, Memory};
 use basalt_model::keys::{Family, instance as keys};
-use basalt_model::level::LEVEL_10;
 use basalt_model::limit::{Allowance, Cpu};
 use basalt_model::{Command, InstanceId, StateView};
 use basalt_pools::layout;
@@ -219,8 +218,7 @@ pub(super) async fn report_hardware(
     let Some(engine) = ctx.drivers.hardware(instance) else { return Ok(()) };
     let version = vm.hardware_version.as_deref();
     let Some(kept) = engine.machine_type(&vm.state, version).await? else { return Ok(()) };
-    // Members of earlier releases would not update it.
-    let cpu = engine.guest_cpu(instance.id).filter(|_| ctx.cluster.view().feature_level >= LEVEL_10);
+    let cpu = engine.guest_cpu(instance.id);
     let mut set = BTreeMap::from([
         (keys::VOLATILE_VM_DEFINITION.to_string(), Some(keys::vm_definition(&kept, version))),
         (keys::VOLATILE_VM_CPU.to_string(), cpu.map(|cpu| cpu.to_string())),
