@@ -68,7 +68,7 @@ pub(crate) async fn discard(body: &mut BodyDataStream) {
 /// Parses a JSON object. Errors name the field at fault.
 pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     // Editors on Windows write a byte order mark.
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+    let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
     let text = if bytes.trim_ascii().is_empty() { b"{}" } else { bytes };
     let value: Value = serde_json::from_slice(text).map_err(|e| Error::invalid("body", format!("bad JSON: {e}")))?;
     let mut fields = match value {

@@ -217,7 +217,7 @@ impl Planner<'_> {
         let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
         let timeout = key.read(self.view.config_value(&instance.project, &instance.spec, key.name()));
         let timeout = u32::try_from(timeout.max(1)).unwrap_or(u32::MAX);
-        StopMode { force, timeout_secs: Some(timeout).filter(|_| !force) }
+        StopMode { force, timeout_secs: if force { None } else { Some(timeout) } }
     }
 
     /// Begins the move, unless it has already failed for a reason that would recur.

@@ -223,7 +223,7 @@ pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request>
     let named = matches!(plan.target, Target::Member(_));
     // Much less has to be sent to a member that keeps a copy.
     let near = view.standbys_of(instance.id).find(|node| view.online(*node));
-    let not = Some(on_its_way.from).filter(|_| !named);
+    let not = if named { None } else { Some(on_its_way.from) };
     let request =
         Request { near, not, ..Request::of(view, &planned) }.with_volumes(&view.volumes_moving_with(instance.id));
     Some(match on_its_way.live {

@@ -47,7 +47,7 @@ fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String
         name.push_str("-%d");
     }
     let (before, after) = name.split_once("%d").unwrap_or((&name, ""));
-    let number = |held: &String| held.strip_prefix(before)?.strip_suffix(after)?.parse::<u64>().ok();
+    let number = |held: &String| held.strip_circumfix(before, after)?.parse::<u64>().ok();
     let next = taken.iter().filter_map(number).max().map_or(0, |highest| highest.saturating_add(1));
     Ok(format!("{before}{next}{after}"))
 }

@@ -128,7 +128,7 @@ impl std::str::FromStr for Address {
     fn from_str(text: &str) -> Result<Self> {
         let bad =
             || Error::Invalid(format!("{text:?} is not an address: expected HOST, HOST:PORT or https://HOST:PORT"));
-        let rest = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
+        let rest = text.trim_prefix("https://").trim_end_matches('/');
         let (host, port) = if let Some(inner) = rest.strip_prefix('[') {
             let (host, after) = inner.split_once(']').ok_or_else(bad)?;
             (host, after.strip_prefix(':'))

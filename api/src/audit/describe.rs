@@ -135,7 +135,7 @@ fn object(attempt: &Attempt, path: &str, body: &Value, outcome: &Outcome) -> Str
         }
     }
     let action = route.rsplit_once('}').map_or("", |(_, action)| action);
-    path.strip_suffix(action).unwrap_or(path).to_owned()
+    path.trim_suffix(action).to_owned()
 }
 
 fn program(attempt: &Attempt, body: &Value) -> Option<String> {

@@ -251,7 +251,7 @@ fn cpu_seconds(instances: &[Sample]) -> Family {
         let known = i.live.cpu_user_ns + i.live.cpu_system_ns;
         // If only the sum is known, it counts as user time.
         let user = if known == 0 { i.live.cpu_ns } else { i.live.cpu_user_ns };
-        let steal = Some(("steal", i.live.steal_ns)).filter(|_| i.kind == Kind::VirtualMachine.as_str());
+        let steal = if i.kind == Kind::VirtualMachine.as_str() { Some(("steal", i.live.steal_ns)) } else { None };
         for (mode, ns) in steal.into_iter().chain([("system", i.live.cpu_system_ns), ("user", user)]) {
             samples.push((labels(i, &[("cpu", "0"), ("mode", mode)]), ns as f64 / 1e9));
         }

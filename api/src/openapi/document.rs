@@ -205,7 +205,7 @@ fn tag(path: &str) -> &str {
 }
 
 fn parameters(route: &Route) -> Vec<Value> {
-    let in_path = route.path.split('/').filter_map(|s| s.strip_prefix('{')?.strip_suffix('}')).map(
+    let in_path = route.path.split('/').filter_map(|s| s.strip_circumfix('{', '}')).map(
         |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string", "minLength": 1}}),
     );
     let mut all: Vec<Value> = in_path.chain(route.description.parameters.iter().map(|p| in_query(*p))).collect();

@@ -341,10 +341,7 @@ fn failed(name: &IfName, step: &'static str) -> impl Fn(io::Error) -> Error {
 fn alias(state_dir: &Path) -> String {
     let path = state_dir.to_string_lossy();
     let prefix = "basalt:";
-    let mut from = path.len().saturating_sub(ALIAS_MAX - prefix.len());
-    while !path.is_char_boundary(from) {
-        from += 1;
-    }
+    let from = path.ceil_char_boundary(path.len().saturating_sub(ALIAS_MAX - prefix.len()));
     format!("{prefix}{}", &path[from..])
 }
 

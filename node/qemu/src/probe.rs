@@ -129,7 +129,8 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     need(tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
     need(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");
     let version = match version {
-        Ok(version) => Some(version).filter(|_| has_firmware != [false; 2]).map(|version| version.to_string()),
+        Ok(version) if has_firmware.contains(&true) => Some(version.to_string()),
+        Ok(_) => None,
         Err(why) => {
             problems.insert(0, why);
             None

@@ -59,7 +59,7 @@ impl FromStr for HardwareId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let digits = Some(text.strip_prefix("0x").unwrap_or(text)).filter(|digits| digits.len() == 4);
+        let digits = Some(text.trim_prefix("0x")).filter(|digits| digits.len() == 4);
         let id = digits.and_then(|digits| u16::try_from(hexadecimal(digits, 4)?).ok());
         id.map(HardwareId).ok_or_else(|| format!("{text:?} is not an ID of four hexadecimal digits, such as 10de"))
     }

@@ -279,7 +279,7 @@ fn in_zone(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
     }
-    let labels = s.strip_prefix("*.").unwrap_or(s);
+    let labels = s.trim_prefix("*.");
     if matches!(s, "@" | "*") || labels.split('.').all(dns_label) {
         Ok(())
     } else {
@@ -316,79 +316,117 @@ fn sha256_hex(s: &str) -> Result<(), &'static str> {
 
 text_name!(
     /// An address set's name.
-    SetName, "network address set name", worded
+    SetName,
+    "network address set name",
+    worded
 );
 text_name!(
     /// An instance's name: unique in its project, and the guest's host name.
-    InstanceName, "instance name", host_label
+    InstanceName,
+    "instance name",
+    host_label
 );
 text_name!(
     /// A snapshot's name: unique among those of its instance or storage volume.
-    SnapshotName, "snapshot name", moment
+    SnapshotName,
+    "snapshot name",
+    moment
 );
 text_name!(
     /// A backup's name: unique among those of its instance or storage volume.
-    BackupName, "backup name", moment
+    BackupName,
+    "backup name",
+    moment
 );
 text_name!(
     /// A member's name: unique in the cluster.
-    MemberName, "member name", host_name
+    MemberName,
+    "member name",
+    host_name
 );
 text_name!(
     /// A storage pool's name.
-    PoolName, "storage pool name", segment
+    PoolName,
+    "storage pool name",
+    segment
 );
 text_name!(
     /// A storage volume's name: unique in its pool and project on each member.
-    VolumeName, "storage volume name", title
+    VolumeName,
+    "storage volume name",
+    title
 );
 text_name!(
     /// A backup target's name. Its files on the members are called after it.
-    BackupTargetName, "backup target name", worded
+    BackupTargetName,
+    "backup target name",
+    worded
 );
 text_name!(
     /// A network's name; for a bridge also its interface on every member.
-    NetworkName, "network name", interface
+    NetworkName,
+    "network name",
+    interface
 );
 text_name!(
     /// An access control list's name; cannot be mistaken for an address.
-    AclName, "network ACL name", worded
+    AclName,
+    "network ACL name",
+    worded
 );
 text_name!(
     /// A peering's name: unique in its network.
-    PeerName, "network peer name", segment
+    PeerName,
+    "network peer name",
+    segment
 );
 text_name!(
     /// A network zone's name: a DNS domain, unique in the cluster.
-    ZoneName, "network zone name", zone
+    ZoneName,
+    "network zone name",
+    zone
 );
 text_name!(
     /// The name of a record, relative to its zone.
-    RecordName, "network zone record name", in_zone
+    RecordName,
+    "network zone record name",
+    in_zone
 );
 text_name!(
     /// A profile's name.
-    ProfileName, "profile name", segment
+    ProfileName,
+    "profile name",
+    segment
 );
 text_name!(
     /// A project's name.
-    ProjectName, "project name", segment
+    ProjectName,
+    "project name",
+    segment
 );
 text_name!(
     /// A member group's name.
-    GroupName, "cluster group name", segment
+    GroupName,
+    "cluster group name",
+    segment
 );
 text_name!(
     /// The name of a group of identities.
-    AuthGroupName, "group name", segment
+    AuthGroupName,
+    "group name",
+    segment
 );
 text_name!(
     /// An image alias.
-    AliasName, "image alias", alias
+    AliasName,
+    "image alias",
+    alias
 );
 text_name!(
     /// A SHA-256, in lower-case hexadecimal: of an image, or of a certificate's DER form.
-    Fingerprint, "fingerprint", sha256_hex
+    Fingerprint,
+    "fingerprint",
+    sha256_hex
 );
 
 impl ProjectName {

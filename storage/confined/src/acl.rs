@@ -13,12 +13,12 @@ const OTHER: u16 = 0x20;
 
 /// The ACL with translated ids; `None` if nothing changes, or if the format is unknown.
 pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
-    let entries = value.strip_prefix(&VERSION)?;
-    if entries.len() % 8 != 0 {
+    let (entries, remainder) = value.strip_prefix(&VERSION)?.as_chunks::<8>();
+    if !remainder.is_empty() {
         return None;
     }
     let mut out = VERSION.to_vec();
-    for entry in entries.chunks_exact(8) {
+    for entry in entries {
         let tag = u16::from_le_bytes([entry[0], entry[1]]);
         let old = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
         let new = if tag == USER || tag == GROUP { id(old) } else { old };
@@ -34,7 +34,7 @@ pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
     if name != NAMES[0].as_bytes() {
         return 0o7777;
     }
-    let entries = value.strip_prefix(&VERSION).unwrap_or_default().chunks_exact(8);
+    let entries = value.strip_prefix(&VERSION).unwrap_or_default().as_chunks::<8>().0.iter();
     let rights = |tag: u16| entries.clone().filter(move |entry| entry[..2] == tag.to_le_bytes()).map(|entry| entry[2]);
     let mask = rights(MASK).next().unwrap_or(7);
     let least = |tag| rights(tag).fold(7, |least, rights| least & rights & mask);
@@ -45,7 +45,7 @@ pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
 /// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
 pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let which = name.strip_prefix(b"system.posix_acl_")?;
-    let line = |entry: &[u8]| {
+    let line = |entry: &[u8; 8]| {
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
         let whose = match u16::from_le_bytes([entry[0], entry[1]]) {
             OWNER => "user:".to_owned(),
@@ -59,7 +59,7 @@ pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let may = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
         Some(format!("{whose}:{}{}{}\n", may(4, 'r'), may(2, 'w'), may(1, 'x')))
     };
-    let text: Option<String> = value.strip_prefix(&VERSION)?.chunks_exact(8).map(line).collect();
+    let text: Option<String> = value.strip_prefix(&VERSION)?.as_chunks::<8>().0.iter().map(line).collect();
     Some(([b"SCHILY.acl.", which].concat(), text?.into_bytes()))
 }
 

@@ -280,7 +280,7 @@ impl Inner {
         };
         let missing = || Error::not_found(format!("image {fp} in {}", self.place()));
         if volume.layered {
-            self.image(fp).try_exists().map_err(failed)?.then_some(()).ok_or_else(missing)?;
+            self.image(fp).try_exists().map_err(failed)?.ok_or_else(missing)?;
             self.clone_image(temp, volume, fp)?;
         } else {
             match trees.copy(&self.image(fp), temp, &STAMPS, &mut |_| {}) {

@@ -191,7 +191,7 @@ async fn describe_snapshot(
 ) -> Result<(), Error> {
     let ((old_blocks, old), (new_blocks, new), unseen) = (block::channel(), block::channel(), Progress::new());
     let place = state.view.volume().display().to_string();
-    let maps = Some((block::Reader::new(old), block::Writer::new(new_blocks))).filter(|_| !state.live);
+    let maps = if state.live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
     let describe = describe_with(state, Options { next: None, maps, full }, out, pending());
     let work = async { tokio::join!(describe, block::write(new, map, &unseen)) };
     let (described, written) = tokio::select! {

@@ -162,7 +162,7 @@ fn summary(records: &[Record]) -> Table {
     for record in records {
         let time = record.time.get(..19).unwrap_or(&record.time).replace('T', " ");
         let identity = if record.name.is_empty() { &record.identity } else { &record.name };
-        let object = record.object.strip_prefix("/1.0/").unwrap_or(&record.object);
+        let object = record.object.trim_prefix("/1.0/");
         let cells = [&time, identity, &record.address, &record.project, object, &action(record), &result(record)];
         table.row(cells.map(one_line));
     }

@@ -91,7 +91,7 @@ async fn list(client: &Client, every: bool, output: Output) -> Result<()> {
         ]);
         for w in &warnings {
             let (count, seen, message) = (w.count.to_string(), output::time(&w.last_seen_at), &w.last_message);
-            let about = w.entity_url.strip_prefix("/1.0/").unwrap_or(&w.entity_url);
+            let about = w.entity_url.trim_prefix("/1.0/");
             let (status, severity) = (w.status.to_uppercase(), w.severity.to_uppercase());
             table.row([&w.uuid, &w.kind, about, &status, &severity, &count, &w.project, &w.location, &seen, message]);
         }

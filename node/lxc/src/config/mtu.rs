@@ -19,6 +19,6 @@ pub(crate) fn hook(port: &str, name: &str, mtu: u32) -> String {
 
 /// Reads the MTU from such a hook; `None` for any other one.
 pub(crate) fn of_hook(hook: &str) -> Option<&str> {
-    let (_, mtu) = hook.strip_prefix(BEGIN)?.strip_suffix(END)?.rsplit_once(" mtu ")?;
+    let (_, mtu) = hook.strip_circumfix(BEGIN, END)?.rsplit_once(" mtu ")?;
     Some(mtu)
 }

@@ -92,7 +92,7 @@ async fn child_agent() {
     let driver =
         LxcDriver::new(LxcOptions { state_dir: state.into(), cgroup_prefix: prefix, runner, supervisor }).unwrap();
     let guest = guest(text("CHILD_ID").parse().unwrap(), text("CHILD_ROOT").into(), RootKind::Mapped);
-    for start in 1.. {
+    for start in 1..=u64::MAX {
         let guest = GuestSpec { start, ..guest.clone() };
         driver.prepare(&guest).await.unwrap();
         driver.start(&guest).await.unwrap();

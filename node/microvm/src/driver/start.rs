@@ -197,7 +197,7 @@ impl MicroDriver {
             if matches!(plan.source, Source::File(_)) {
                 File::create(directory.file(BEHIND))?;
             }
-            identity::note(&directory, Some(guest).filter(|_| plan.is_copy))?;
+            identity::note(&directory, if plan.is_copy { Some(guest) } else { None })?;
             std::fs::write(directory.file(CONFIG), serde_json::to_vec(&config)?)?;
             // The monitor inherits it: we can connect at once, and notice if that ends before it answers.
             UnixListener::bind(directory.file(SOCKET))

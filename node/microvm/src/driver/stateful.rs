@@ -33,7 +33,7 @@ impl MicroDriver {
         self.running(id).await?;
         Ok(Description {
             engine: Engine::Vmm.as_str().to_owned(),
-            identity: Some(id).filter(|_| !identity::is_pending(&self.host.directory(id))),
+            identity: if identity::is_pending(&self.host.directory(id)) { None } else { Some(id) },
             processor: self.host.monitor(id).ask("describe it", Request::Processor).await?,
             hardware: self.host.record(id)?.hardware,
         })

@@ -82,7 +82,7 @@ fn same_namespace(pid: i32, kind: &str) -> bool {
 }
 
 fn words(bytes: &[u8]) -> Vec<String> {
-    let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
+    let bytes = bytes.trim_suffix(b"\0");
     bytes.split(|&byte| byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
 

@@ -227,7 +227,7 @@ impl FailingRunner {
 
     fn check(&self, invocation: &Invocation) -> Result<(), ExecError> {
         let spend = |remaining: usize| remaining.checked_sub(1);
-        self.remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, spend).map(drop).map_err(|_| ExecError::Spawn {
+        self.remaining.try_update(Ordering::SeqCst, Ordering::SeqCst, spend).map(drop).map_err(|_| ExecError::Spawn {
             program: invocation.program.clone(),
             source: std::io::Error::other("cut off"),
         })

@@ -23,7 +23,7 @@ const MAX_CALLS: usize = 32;
 pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     let mut tick = interval(PERIOD);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for round in 0.. {
+    for round in 0..=usize::MAX {
         tick.tick().await;
         let standing = cluster.standing();
         if standing.leader == Some(standing.me) {

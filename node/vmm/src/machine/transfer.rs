@@ -99,7 +99,8 @@ impl Machine {
             }
             std::mem::take(life.unsent.as_mut().context("the move has ended")?)
         };
-        let sent = stream::send(self.memory, Some(&pages).filter(|_| !all), to)?;
+        let selection = if all { None } else { Some(&pages) };
+        let sent = stream::send(self.memory, selection, to)?;
         let mut life = lock(&self.life);
         let unsent = life.unsent.as_mut().context("the move has ended")?;
         unsent.add(&self.vm.take_changes()?);

@@ -123,7 +123,8 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
         world.phase(if is_paused { Phase::Frozen } else { Phase::Stopped }, 2);
         let (origin, target, stage, order) = (A, Target::Any, Stage::Idle, Timestamp(1));
         let evacuation = Evacuation { origin, target, starts: true, stage, order, failed: None };
-        world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation = Some(evacuation).filter(|_| !is_paused);
+        world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation =
+            if is_paused { None } else { Some(evacuation) };
         world.ok(guard("a", 1));
         let asked = |world: &World| (world.get("a").run.intent, world.get("a").pending.evacuation.clone());
         let (_, before) = asked(&world);

@@ -313,9 +313,7 @@ impl Check {
             }
             Check::Remotes => remotes(value),
             Check::Domain => domain(value),
-            Check::Domains => {
-                value.split(',').map(str::trim).try_for_each(|d| domain(d.strip_suffix('.').unwrap_or(d)))
-            }
+            Check::Domains => value.split(',').map(str::trim).try_for_each(|d| domain(d.trim_suffix('.'))),
             Check::Listen => parse_listen(value, 1).map(|_| ()),
             Check::Paths => paths(value),
             Check::HttpsUrl => url::https(value),

@@ -62,7 +62,7 @@ impl Entry {
     /// Returns what `name` has in place of the `*`; `None` if it is not in this family.
     pub(super) fn rest<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (before, after) = self.name.split_once('*')?;
-        name.strip_prefix(before)?.strip_suffix(after)
+        name.strip_circumfix(before, after)
     }
 
     pub(super) fn covers(&self, name: &str) -> bool {

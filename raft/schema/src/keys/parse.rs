@@ -48,7 +48,7 @@ fn date_layout(expression: &str) -> Result<&str, String> {
         return Ok(DATE_LAYOUT);
     }
     let quoted = rest.strip_prefix('|').and_then(|r| r.trim().strip_prefix("date:")).ok_or_else(unknown)?.trim();
-    let inside = |quote| quoted.strip_prefix(quote)?.strip_suffix(quote);
+    let inside = |quote| quoted.strip_circumfix(quote, quote);
     inside('\'').or_else(|| inside('"')).ok_or_else(unknown)
 }
 
@@ -181,7 +181,7 @@ pub fn parse_ranges<T: FromStr + PartialOrd + Copy>(text: &str) -> Result<Vec<(T
 /// Describes what is wrong with `text`.
 pub fn parse_listen(text: &str, port: u16) -> Result<SocketAddr, String> {
     let ip = |text: &str| text.parse::<IpAddr>().ok();
-    let bracketed = |text: &str| text.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6);
+    let bracketed = |text: &str| text.strip_circumfix('[', ']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6);
     let bare = ip(text).or_else(|| bracketed(text)).map(|ip| SocketAddr::new(ip, port));
     let any = || text.strip_prefix(':')?.parse().ok().map(|port| SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port));
     let whole = bare.or_else(any).or_else(|| text.parse().ok());
@@ -207,14 +207,14 @@ pub struct Proxy {
 /// Describes a valid URL, without repeating `text`, which may hold a password.
 pub fn parse_proxy(text: &str) -> Result<Proxy, String> {
     let bad = || "is not the URL of an HTTP proxy such as http://proxy.example.org:3128".to_owned();
-    let rest = text.strip_prefix("http://").unwrap_or(text);
-    let rest = rest.strip_suffix('/').unwrap_or(rest);
+    let rest = text.trim_prefix("http://");
+    let rest = rest.trim_suffix('/');
     let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(login, place)| (Some(login), place));
     let (host, port) = match place.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, port.parse().map_err(|_| bad())?),
         Some(_) | None => (place, 80),
     };
-    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let address = host.strip_circumfix('[', ']');
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let valid = match address {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),

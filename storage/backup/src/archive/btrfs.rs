@@ -67,7 +67,8 @@ impl<'a> Player<'a> {
         limits: &'a mut ModeLimits,
     ) -> Self {
         let (within, root) = match attached {
-            Attached::Directory(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
+            Attached::Directory(_) if subject == Subject::Volume => (Some(ROOTFS), ROOTFS),
+            Attached::Directory(_) => (None, ROOTFS),
             Attached::Device { .. } => (None, DISK),
         };
         let (renamed, written) = (HashSet::new(), HashSet::new());
@@ -182,7 +183,8 @@ impl<'a> Player<'a> {
             K::Socket => tree.mknod(self.new_entry(path)?, NodeKind::Socket, 0o600, 0),
             K::Device => {
                 let is_character = command.number(A::Mode)? & 0o170_000 == 0o020_000;
-                let found = Some(command.number(A::Device)?).filter(|_| is_character);
+                let device = command.number(A::Device)?;
+                let found = if is_character { Some(device) } else { None };
                 // Any other node stays as the mark of a deleted file, which nobody can open.
                 let device = found.filter(|device| is_harmless((NodeKind::CharDevice, *device))).unwrap_or(0);
                 tree.mknod(self.new_entry(path)?, NodeKind::CharDevice, 0o600, device)

@@ -231,7 +231,7 @@ impl Reader {
 
 /// The path as this product writes it.
 fn normal(path: &[u8]) -> &[u8] {
-    path.strip_prefix(b"./").unwrap_or(path)
+    path.trim_prefix(b"./")
 }
 
 /// The refusal of a member.

@@ -315,7 +315,7 @@ impl Cut {
     }
 
     async fn counted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let left = self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).unwrap_or(0);
+        let left = self.left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).unwrap_or(0);
         if left > 1 {
             return work.await;
         }
@@ -447,7 +447,7 @@ async fn single_files_are_read_as_they_were_saved() {
         }
         bed.save(&repository, day).await.unwrap();
     }
-    for day in 0..3 {
+    for (day, directory) in bed.days.iter().enumerate() {
         let mount = |path: &str, within: &str, backup| Mount { path: path.into(), within: within.into(), backup };
         let mounts = [
             mount("/", "", Some((SERIES, guid(day)))),
@@ -463,7 +463,7 @@ async fn single_files_are_read_as_they_were_saved() {
             })
         };
         for path in ["large", "a/link", &format!("of-day{day}")] {
-            let saved = std::fs::read(bed.days[day].join("rootfs").join(path)).unwrap();
+            let saved = std::fs::read(directory.join("rootfs").join(path)).unwrap();
             assert!(read(path).await.unwrap() == saved, "{path} of day {day}");
         }
         for path in ["/absolute/kept", "a/relative/../b/kept", "/absolute/", "/srv/data/link"] {

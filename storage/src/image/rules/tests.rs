@@ -71,7 +71,7 @@ fn what_is_refused() {
 #[test]
 fn the_last_member_with_a_path_counts() {
     let mut rules = rules();
-    for kind in [b'2', b'0', b'6', b'5', b'2'] {
+    for kind in *b"20652" {
         admit(&mut rules, "a", kind, "/etc").unwrap();
     }
     for (path, kind) in [("a/passwd", b'0'), ("a/b/c", b'5')] {
@@ -94,7 +94,7 @@ fn the_last_member_with_a_path_counts() {
 #[test]
 fn the_root_is_a_directory() {
     for (part, path) in [(Part::Root, "./"), (Part::Unified, "rootfs"), (Part::Unified, "templates")] {
-        for kind in [b'0', b'1', b'2', b'3', b'6'] {
+        for kind in *b"01236" {
             let mut rules = rules();
             rules.admit(part, &member(path.as_bytes(), b'5', b"", 0)).unwrap();
             assert!(rules.admit(part, &member(path.as_bytes(), kind, b"/", 0)).is_err(), "{path} of type {kind}");

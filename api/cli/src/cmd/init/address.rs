@@ -11,7 +11,7 @@ const DEFAULT_ROUTE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 
 
 /// `host:port`, with the default port if there is none.
 pub(crate) fn complete(address: &str) -> String {
-    let address = address.strip_prefix("https://").unwrap_or(address);
+    let address = address.trim_prefix("https://");
     match address.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
         Err(_) if address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) => address.to_owned(),

@@ -107,7 +107,10 @@ pub(super) fn of_user(call: &HttpCall, volume: &CustomVolume, users: bool) -> wi
         description: volume.description.clone(),
         config: volume.config.clone(),
         used_by: if users { call.seen(call.view.volume_users(volume.id)) } else { Vec::new() },
-        location: render::member(&call.view, Some(volume.owner).filter(|_| !call.view.is_shared_pool(&volume.pool))),
+        location: render::member(
+            &call.view,
+            if call.view.is_shared_pool(&volume.pool) { None } else { Some(volume.owner) },
+        ),
         project: volume.project.to_string(),
         created_at: clock::text(volume.created_at),
     }

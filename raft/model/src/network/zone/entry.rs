@@ -138,7 +138,7 @@ fn hex(word: &str) -> Result<Vec<u8>, String> {
 
 /// Parses a host name: `@` is the zone itself, `www` is relative to the zone, `www.example.org.` is absolute.
 fn host(word: &str) -> Result<String, String> {
-    let labels = word.strip_suffix('.').unwrap_or(word);
+    let labels = word.trim_suffix('.');
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(plain);
     if word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(label)) {

@@ -51,7 +51,7 @@ pub(super) fn remotes(value: &str) -> Result<(), String> {
     let one = |remote: &str| match remote.split_once(':') {
         Some(("unix", path)) => path.starts_with('/'),
         Some(("tcp" | "ssl", host)) => host.rsplit_once(':').is_some_and(|(address, port)| {
-            let address = address.strip_prefix('[').and_then(|a| a.strip_suffix(']')).unwrap_or(address);
+            let address = address.strip_circumfix('[', ']').unwrap_or(address);
             !address.is_empty() && !address.contains(char::is_whitespace) && port.parse::<u16>().is_ok_and(|p| p > 0)
         }),
         Some(_) | None => false,

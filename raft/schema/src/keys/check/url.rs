@@ -22,7 +22,7 @@ pub(super) fn origin(value: &str) -> Result<(), String> {
 /// Returns an accepted origin as browsers write it in the header `Origin`.
 pub(super) fn canonical(origin: &str) -> String {
     let origin = origin.trim_end_matches('/');
-    origin.strip_suffix(":443").unwrap_or(origin).to_ascii_lowercase()
+    origin.trim_suffix(":443").to_ascii_lowercase()
 }
 
 /// Returns what follows the host, the port and the first slash, if the URL is valid.
@@ -35,7 +35,7 @@ fn path(value: &str) -> Option<&str> {
         }
         Some(_) | None => authority,
     };
-    let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    let is_host = match host.strip_circumfix('[', ']') {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
         None => domain(host).is_ok(),
     };

@@ -57,7 +57,7 @@ fn is_qemu_name(name: &str) -> bool {
 /// Returns whether each feature is turned on.
 fn cpu_flags(text: &str) -> Result<BTreeMap<String, bool>, String> {
     let flag = |word: &str| {
-        let name = word.strip_prefix(['+', '-']).unwrap_or(word);
+        let name = word.trim_prefix(['+', '-']);
         if is_qemu_name(name) {
             Ok((name.to_ascii_lowercase(), !word.starts_with('-')))
         } else {

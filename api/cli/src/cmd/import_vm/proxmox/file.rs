@@ -21,7 +21,7 @@ impl<'a> File<'a> {
         let is_pending = |section: &str| section.eq_ignore_ascii_case("pending");
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
-            if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            if let Some(name) = line.strip_circumfix('[', ']') {
                 section = Some(name);
                 // Proxmox keeps its own records in those.
                 if !is_pending(name) && !name.starts_with("special:") {

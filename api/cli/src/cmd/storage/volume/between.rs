@@ -36,7 +36,7 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
     let path = Path::volumes(pool).segment(&source.name).with_some("target", members.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
     if let Some(user) = volume.used_by.first() {
-        bail!("{} is attached to {}: detach it first", volume.name, user.strip_prefix("/1.0/").unwrap_or(user));
+        bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
     }
     Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;

@@ -44,7 +44,7 @@ fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Re
     if !volume.used_by.is_empty() {
         writeln!(text, "\nUsed by:")?;
         for user in &volume.used_by {
-            writeln!(text, "  {}", user.strip_prefix("/1.0/").unwrap_or(user))?;
+            writeln!(text, "  {}", user.trim_prefix("/1.0/"))?;
         }
     }
     if !snapshots.is_empty() {
