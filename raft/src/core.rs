@@ -196,6 +196,11 @@ impl Core {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    /// The vote that this member has granted last.
+    pub(crate) fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     /// Waits for `call` as long as `leader` leads: a frozen leader would never answer.
     pub(crate) async fn while_leads<T>(
         &self,
@@ -320,11 +325,9 @@ fn config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Err
         max_append_entries: Some(1024),
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.keep_entries,
-        replication_lag_threshold: options.snapshot_every + options.keep_entries,
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
-        // A leader sends entries before it has written them. If it continued its term after a crash, it could give their log
-        // ids to other commands, and the replicas would diverge.
+        // Otherwise a former leader campaigns without a pre-vote when it restarts, which deposes its successor.
         enable_leader_restore: Some(false),
         ..Config::default()
     };

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::command::{ClusterCommand, Init};
-use basalt_model::level::LEVEL_10;
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use basalt_runtime::{OnExit, Supervisor};
@@ -182,9 +181,7 @@ impl RaftCluster {
 
     /// Has a learner take over the vote of this member, which is about to stop. Does not wait for that.
     pub async fn announce_shutdown(&self) {
-        if let Ok(core) = self.core()
-            && self.current().feature_level >= LEVEL_10
-        {
+        if let Ok(core) = self.core() {
             core.announce_shutdown().await;
         }
     }

@@ -118,7 +118,7 @@ fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
         [_, next] => Some(next.clone()),
         _ => None,
     };
-    let (voters, learners) = (membership.voter_ids().collect(), membership.learner_ids().collect());
+    let (voters, learners) = (membership.voter_ids().collect(), membership.non_write_voter_ids().collect());
     Some(Group { voters, learners, joint_target, removing: removing.current(), lagging: core.lagging.current() })
 }
 

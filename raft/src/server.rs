@@ -9,10 +9,10 @@ mod frames;
 mod relay;
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use basalt_model::{NodeId, StateView};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::Stream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
@@ -28,11 +28,9 @@ use crate::transport::proto::{
     FollowReply, FollowRequest, Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply,
     SnapshotChunk,
 };
-use crate::transport::{MAX_MESSAGE, PeerCertificate, Progress, removed};
-use crate::types::{AppendRequest, Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
-
-/// Answers to the messages of a stream.
-type Replies<T = Reply> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+use crate::transport::vote::VoteMessage;
+use crate::transport::{MAX_MESSAGE, PeerCertificate, removed};
+use crate::types::{Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 impl RaftCluster {
     /// The gRPC service of the group, for the listener of the cluster port. Each request must include a
@@ -109,7 +107,8 @@ fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
 }
 
 fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
-    let rpc: VoteRequest = decode(&message.body)?;
+    let message: VoteMessage = decode(&message.body)?;
+    let rpc = message.into_request(core.vote());
     if history::is_former_candidate(&rpc, core.applied()) { Err(history::refusal()) } else { Ok(rpc) }
 }
 
@@ -132,59 +131,8 @@ impl From<openraft::errors::RaftError<crate::types::TypeConfig>> for EngineError
     }
 }
 
-/// Answers the gRPC stream of a leader without frames: the engine of `core` answers the messages that pass `accept`,
-/// until one is refused.
-fn answer(
-    core: Arc<Core>,
-    messages: Streaming<Message>,
-    accept: impl Fn(Message) -> Result<AppendRequest, Status> + Send + 'static,
-) -> Replies {
-    let refusal = Arc::new(Mutex::new(None));
-    let refused = Arc::clone(&refusal);
-    let accepted = stream::unfold((messages, accept, refused), |(mut messages, accept, refused)| async move {
-        let next = messages.message().await.transpose()?.and_then(&accept);
-        match next {
-            Ok(request) => Some((request, (messages, accept, refused))),
-            Err(status) => {
-                *refused.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
-                None
-            }
-        }
-    });
-    let answers = core.raft.stream_append(accepted).map(move |answer| {
-        let answer: Progress = answer.map_err(stopped)?;
-        core.record_leader_contact();
-        Ok(Reply { body: encode(&answer)? })
-    });
-    // The refusal of the last message comes after the answers to those before it.
-    let last = stream::once(async move { refusal.lock().unwrap_or_else(PoisonError::into_inner).take() });
-    Box::pin(answers.chain(last.filter_map(|status| async move { status.map(Err) })))
-}
-
 #[tonic::async_trait]
 impl Raft for Service {
-    async fn append(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
-        let (core, message) = self.message(request)?;
-        let rpc = core.append_request(&message.body)?;
-        let answer = core.raft.append_entries(rpc).await.map_err(stopped)?;
-        core.record_leader_contact();
-        reply(&answer)
-    }
-
-    type AppendStreamStream = Replies;
-
-    async fn append_stream(&self, request: Request<Streaming<Message>>) -> Result<Response<Replies>, Status> {
-        let certificate = certificate(&request).cloned();
-        // The current engine answers the whole stream, which ends when the engine is replaced.
-        let core = self.0.core().map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        let (service, asked) = (Service(Arc::clone(&self.0)), Arc::clone(&core));
-        let accept = move |message| {
-            let (_, message) = service.checked(certificate.as_ref(), message)?;
-            asked.append_request(&message.body)
-        };
-        Ok(Response::new(answer(core, request.into_inner(), accept)))
-    }
-
     async fn vote(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.message(request)?;
         let rpc = vote_request(&core, &message)?;
@@ -238,9 +186,9 @@ impl Raft for Service {
         reply(&core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(stopped)?)
     }
 
-    type FollowStream = Replies<FollowReply>;
+    type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowReply, Status>> + Send>>;
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Replies<FollowReply>>, Status> {
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let (certificate, asked) = (certificate(&request).cloned(), request.into_inner());
         let (core, service) = (self.admit(certificate.as_ref(), asked.from)?, Service(Arc::clone(&self.0)));
         if !self.0.current().members.contains_key(&NodeId(asked.from)) {

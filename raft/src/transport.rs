@@ -1,5 +1,5 @@
 //! Node-to-node traffic of the group, over mutual TLS on the cluster port: [`frames`] for entries and heartbeats, gRPC for
-//! the rest and for members of versions without frames.
+//! the rest.
 //!
 //! The consensus engine's messages are sent as named MessagePack in a protobuf message ([`convert`]), a snapshot as a
 //! stream of chunks. A caller is identified twice: by the connection's certificate ([`PeerCertificate`]) and by the
@@ -14,6 +14,7 @@ mod outage;
 mod outbox;
 mod pipeline;
 pub(crate) mod removed;
+pub(crate) mod vote;
 
 use std::time::Duration;
 
@@ -40,13 +41,14 @@ pub(crate) enum Purpose {
     Follow,
 }
 
-/// Progress of one member, or its refusal.
+/// Progress of one member, or its refusal, as it is sent. Unlike the engine's own result, it has no hint of where two logs
+/// diverge, so the leader finds that by binary search.
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
 /// Most messages without an answer on one connection. The follower's engine queues as many.
 pub(crate) const WINDOW: usize = 64;
-/// Largest message. Earlier versions send `MAX_ENTRIES` entries of any size.
-pub(crate) const MAX_MESSAGE: usize = 80 << 20;
+/// Largest message. The outbox merges two batches at most, each of [`crate::types::MAX_BYTES`] and one more command.
+pub(crate) const MAX_MESSAGE: usize = 8 << 20;
 /// A message takes no more entries once it has this many, or [`crate::types::MAX_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;
 

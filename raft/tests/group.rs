@@ -8,7 +8,6 @@ mod spare;
 use std::time::{Duration, Instant};
 
 use basalt_model::command::{Init, MemberCommand, ProjectCommand};
-use basalt_model::level::LEVEL_10;
 use basalt_model::member::Health;
 use basalt_model::{Cluster, Command, NodeId, ProjectName, ProposeError, Rejected};
 use basalt_raft::transport::PeerCertificate;
@@ -164,13 +163,6 @@ async fn a_lost_voter_is_replaced_and_a_removed_one_is_notified() {
 async fn two_of_three_voters_can_shut_down_if_a_learner_stands_by() {
     logging();
     let mut nodes = group(4).await;
-    for member in nodes[0].cluster.view().members.values() {
-        let mut announcement = Box::new(member.announced.clone());
-        announcement.feature_level = LEVEL_10;
-        let announce = MemberCommand::Announce { id: member.id, announcement };
-        nodes[0].cluster.propose(Command::Member(announce)).await.unwrap();
-    }
-    until("the level is raised", || nodes.iter().all(|n| n.cluster.view().feature_level == LEVEL_10)).await;
     let mut first = nodes.remove(leader(&nodes).await);
     // On a busy host, a notice can be late. Repeating it changes nothing else.
     let has_vote = |nodes: &[Node], id: u64| nodes.iter().any(|n| voters(n).len() != 3 || voters(n).contains(&id));
@@ -312,7 +304,7 @@ async fn foreign_and_mismatched_certificates_are_refused() {
     let service = victim.cluster.service();
     let foreign = pki::fingerprint(&fake.cluster.identity().unwrap().certificate).unwrap();
     for extension in [None, Some(PeerCertificate(foreign))] {
-        let status = call(service.clone(), "Append", 1, extension).await;
+        let status = call(service.clone(), "Vote", 1, extension).await;
         assert!(["7", "16"].contains(&status.as_str()), "{status}");
     }
 }

@@ -20,7 +20,6 @@ const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 impl Core {
     /// Runs until it is dropped.
     pub(super) async fn campaign(&self) {
-        self.elect_only_voter().await;
         let mut tried = None;
         loop {
             let contact = self.leader_contact();
@@ -39,18 +38,6 @@ impl Core {
                 // An engine that has stopped is reported by `watch`.
                 let _ = self.raft.trigger().elect(true).await;
             }
-        }
-    }
-
-    /// After a restart, the only voter need not wait for the engine's timer.
-    async fn elect_only_voter(&self) {
-        let me = self.identity.node_id.0;
-        let is_due = self.raft.with_raft_state(move |state| {
-            state.server_state.is_follower() && state.membership_state.effective().voter_ids().eq([me])
-        });
-        if is_due.await.unwrap_or(false) {
-            // An engine that has stopped is reported by `watch`.
-            let _ = self.raft.trigger().elect(false).await;
         }
     }
 

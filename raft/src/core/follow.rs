@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use basalt_model::member::voting::{MAX_LEARNERS, is_heard};
 use basalt_model::{ClusterState, NodeId, Version};
-use openraft::raft::AppendEntriesResponse;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
@@ -39,7 +38,7 @@ const REVIEW: Duration = Duration::from_secs(10);
 pub(crate) fn relays(me: u64, seen: &Metrics, state: &ClusterState) -> Vec<u64> {
     let group = seen.membership_config.membership();
     let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_heard);
-    let mut relays: Vec<u64> = group.learner_ids().filter(is_healthy).chain(group.voter_ids()).collect();
+    let mut relays: Vec<u64> = group.non_write_voter_ids().filter(is_healthy).chain(group.voter_ids()).collect();
     // A member that is far behind may have heard of a leader that is not in its group.
     relays.extend(seen.current_leader.filter(|leader| !relays.contains(leader)));
     relays.retain(|id| *id != me);
@@ -135,7 +134,7 @@ impl Core {
         let mut replies = client.follow(asked).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             match self.raft.append_entries(self.append_request(&reply.body)?).await {
-                Ok(AppendEntriesResponse::Success) => self.record_contact(true),
+                Ok(Ok(_)) => self.record_contact(true),
                 refused => return Err(Status::aborted(format!("the relayed entries were refused: {refused:?}"))),
             }
         }

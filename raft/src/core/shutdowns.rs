@@ -17,7 +17,7 @@ impl Core {
     pub(crate) async fn announce_shutdown(&self) {
         let seen = self.engine_metrics();
         let membership = seen.membership_config.membership();
-        if membership.learner_ids().next().is_none() || !self.in_group(seen.id) {
+        if membership.non_write_voter_ids().next().is_none() || !self.in_group(seen.id) {
             return;
         }
         let others: Vec<u64> = membership.voter_ids().filter(|id| *id != seen.id).collect();

@@ -97,9 +97,9 @@ impl Core {
 
     fn publish_group(&self, group: &StoredMembership) {
         let membership = group.membership();
-        self.dialer.learners.store(Arc::new(membership.learner_ids().collect()));
+        self.dialer.learners.store(Arc::new(membership.non_write_voter_ids().collect()));
         self.metrics.voters.set(number(membership.voter_ids().count() as u64));
-        self.metrics.learners.set(number(membership.learner_ids().count() as u64));
+        self.metrics.learners.set(number(membership.non_write_voter_ids().count() as u64));
     }
 
     /// A member that was removed must not disturb the others with elections.

@@ -22,7 +22,7 @@ use crate::tls::peer_fingerprint;
 use crate::transport::convert::encode;
 use crate::transport::frames::Frames;
 use crate::transport::proto::{FrameReply, Message, Refusal, frame_reply::Outcome};
-use crate::transport::{PeerCertificate, WINDOW, removed};
+use crate::transport::{PeerCertificate, Progress, WINDOW, removed};
 
 /// How long the caller has to read its last answer.
 const LINGER: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ async fn answer(
             biased;
             answer = answers.next() => {
                 let Some(answer) = answer else { return requests.map(drop) };
-                let progress = answer.map_err(stopped)?;
+                let progress: Progress = answer.map_err(stopped)?.map_err(Into::into);
                 if !matches!(progress, Err(openraft::raft::StreamAppendError::HigherVote(_))) {
                     core.record_leader_contact();
                 }

@@ -1,6 +1,5 @@
 //! The calling side: the engine's calls to one member, each with a deadline.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +8,10 @@ use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::BasicNode;
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
-use tokio::time::{Instant, sleep_until, timeout};
+use openraft::network::{
+    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
+};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 use tracing::warn;
@@ -22,20 +23,19 @@ use super::pipeline::Pipeline;
 use super::proto::raft_client::RaftClient;
 use super::proto::snapshot_chunk::Part;
 use super::proto::{Reply, SnapshotChunk, SnapshotHead};
-use super::{Progress, Purpose, time_to_send};
+use super::vote::VoteMessage;
+use super::{Purpose, time_to_send};
 use crate::store::{Snapshot, SnapshotFile};
 use crate::types::{
-    AppendRequest, AppendResponse, RpcError, SnapshotResponse, TransferRequest, TransferResponse, TypeConfig, Vote,
+    AppendRequest, AppendResult, RpcError, SnapshotResponse, TransferRequest, TransferResponse, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
 
 const CHUNK: usize = 256 << 10;
-/// Entries may be many, and the peer's disk slow: the engine's own deadline is for small messages.
-const APPEND: Duration = Duration::from_secs(1);
 const SNAPSHOT: Duration = Duration::from_secs(120);
 
 /// A member's answers to a stream of requests.
-type Answers<'s> = BoxStream<'s, Result<Progress, RpcError>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult, RpcError>>;
 
 /// Creates the engine's connections.
 #[derive(Debug, Clone)]
@@ -98,21 +98,17 @@ impl PeerNetwork {
     }
 
     /// Sends `requests`, and returns the answers. They end after the first that is not progress.
-    async fn replicate<S>(&mut self, mut requests: S, option: RPCOption) -> Answers<'_>
+    async fn replicate<S>(&mut self, mut requests: S) -> Answers<'_>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         // The engine delays its next request after a failure: do not connect before there is one.
         let Some(first) = requests.next().await else { return Box::pin(stream::empty()) };
-        let opened = self.link.get_mut().open(|| self.dialer.frames(self.target, &self.address)).await;
-        if let Link::Grpc(until) = *self.link.get_mut() {
-            return self.one_by_one(stream::iter([first]).chain(requests), until, option).await;
-        }
-        let (dialer, target, purpose) = (&*self.dialer, self.target, self.purpose);
-        let pipeline = opened.and_then(|()| match self.link.get_mut() {
-            Link::Open(connection) => Pipeline::start((dialer, target), connection, first, requests),
-            Link::Closed | Link::Connecting(_) | Link::Grpc(_) => Err(Status::unavailable("not connected")),
-        });
+        let dialer = &*self.dialer;
+        let target = self.target;
+        let purpose = self.purpose;
+        let opened = self.link.get_mut().open(|| dialer.frames(target, &self.address)).await;
+        let pipeline = opened.and_then(|connection| Pipeline::start(dialer, target, connection, first, requests));
         Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {
             let (answer, rest) = match pipeline? {
                 Ok(mut pipeline) => (pipeline.next().await.transpose()?, Some(Ok(pipeline))),
@@ -121,18 +117,12 @@ impl PeerNetwork {
             dialer.record(target, purpose, answer.as_ref().map(drop));
             // After a conflict, a higher vote or a failure, the engine begins a new stream.
             let rest = rest.filter(|_| matches!(answer, Ok(Ok(_))));
-            Some((answer.map_err(|status| RPCError::Unreachable(unreachable(&status))), rest))
+            let answer = match answer {
+                Ok(progress) => Ok(progress.map_err(Into::into)),
+                Err(status) => Err(RPCError::Unreachable(unreachable(&status))),
+            };
+            Some((answer, rest))
         }))
-    }
-
-    /// Sends each request as a gRPC call, to a member of an earlier version. At `until` the answers end, and the engine
-    /// begins a new stream with what is unanswered.
-    async fn one_by_one<S>(&mut self, requests: S, until: Instant, option: RPCOption) -> Answers<'_>
-    where
-        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
-    {
-        let answers = stream_append_sequential(self, requests.take_until(Box::pin(sleep_until(until))), option).await;
-        answers.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])))
     }
 }
 
@@ -140,48 +130,55 @@ fn unreachable(status: &Status) -> Unreachable<TypeConfig> {
     Unreachable::from_string(format!("{}: {}", status.code(), status.message()))
 }
 
+/// Makes a call of an election. It shares the connection that [`Dialer::preconnect`] keeps open.
 macro_rules! unary {
-    ($peer:expr, $limit:expr, $purpose:expr, $method:ident, $rpc:expr) => {{
+    ($peer:expr, $option:expr, $method:ident, $rpc:expr) => {{
         let peer: &PeerNetwork = $peer;
-        let body = encode(&$rpc);
-        let limit = $limit + time_to_send(body.as_ref().map_or(0, |body| body.len() as u64));
         let call = async {
-            let message = peer.dialer.message(peer.target, body?);
-            let reply: Reply = peer.client($purpose)?.$method(message).await?.into_inner();
+            let message = peer.dialer.message(peer.target, encode(&$rpc)?);
+            let reply: Reply = peer.client(Purpose::Heartbeat)?.$method(message).await?.into_inner();
             decode(&reply.body)
         };
-        peer.within(limit, $purpose, call).await.map_err(RPCError::Unreachable)
+        peer.within($option.soft_ttl(), Purpose::Heartbeat, call).await.map_err(RPCError::Unreachable)
     }};
 }
 
-impl RaftNetworkV2<TypeConfig> for PeerNetwork {
-    type SnapshotData = SnapshotFile;
-
-    async fn append_entries(&mut self, rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, RpcError> {
-        let limit = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND.max(option.soft_ttl()) };
-        unary!(self, limit, self.purpose, append, rpc)
-    }
-
-    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Result<Answers<'s>, RpcError>>
+impl NetStreamAppend<TypeConfig> for PeerNetwork {
+    /// The engine sets no deadline of its own, even for a heartbeat: it relies on those of the [`Link`].
+    fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Result<Answers<'s>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        // All waiting happens in the stream: the engine can cancel that, but not this future.
-        let answers: Answers<'s> = Box::pin(stream::once(self.replicate(input, option)).flatten());
+        let answers: Answers<'s> = Box::pin(stream::once(self.replicate(input)).flatten());
         Box::pin(std::future::ready(Ok(answers)))
     }
+}
 
+impl NetVote<TypeConfig> for PeerNetwork {
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        unary!(self, option.soft_ttl(), Purpose::Heartbeat, vote, rpc)
+        unary!(self, option, vote, VoteMessage::from(rpc))
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        unary!(self, option.soft_ttl(), Purpose::Heartbeat, pre_vote, rpc)
+        unary!(self, option, pre_vote, VoteMessage::from(rpc))
     }
+}
 
+impl NetTransferLeader<TypeConfig> for PeerNetwork {
     async fn transfer_leader(&mut self, rpc: TransferRequest, option: RPCOption) -> Result<TransferResponse, RpcError> {
-        unary!(self, option.soft_ttl(), Purpose::Heartbeat, transfer_leader, rpc)
+        unary!(self, option, transfer_leader, rpc)
     }
+}
+
+impl NetBackoff<TypeConfig> for PeerNetwork {
+    /// `None` selects the backoff of the engine's configuration.
+    fn backoff(&self) -> Option<Backoff> {
+        None
+    }
+}
+
+impl NetSnapshot<TypeConfig> for PeerNetwork {
+    type SnapshotData = SnapshotFile;
 
     async fn full_snapshot(
         &mut self,

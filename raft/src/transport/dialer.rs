@@ -40,7 +40,7 @@ const WAITING: Duration = Duration::from_millis(20);
 pub(crate) struct Dialer {
     pub(super) me: NodeId,
     view: watch::Receiver<StateView>,
-    /// TLS settings that offer only gRPC, and those that prefer frames.
+    /// TLS settings that offer only gRPC, and those that offer only frames.
     grpc: Arc<ClientConfig>,
     frames: Arc<ClientConfig>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
@@ -59,17 +59,16 @@ impl Dialer {
         tls: &ClientConfig,
         removed: watch::Sender<bool>,
     ) -> Self {
-        let offering = |protocols: &[&[u8]]| {
+        let offering = |protocol: &[u8]| {
             let mut tls = ClientConfig::clone(tls);
-            tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+            tls.alpn_protocols = vec![protocol.to_vec()];
             Arc::new(tls)
         };
         Dialer {
             me,
             view,
-            grpc: offering(&[b"h2"]),
-            // An earlier version would end the handshake if it knew none of the protocols.
-            frames: offering(&[tls::FRAMES, b"h2"]),
+            grpc: offering(b"h2"),
+            frames: offering(tls::FRAMES),
             channels: Mutex::default(),
             outages: Outages::default(),
             waiting: Mutex::default(),
@@ -90,11 +89,7 @@ impl Dialer {
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
             let stream = connecting.await.map_err(failed)?;
-            if stream.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
-                Frames::new(stream.into()).map(Some).map_err(failed)
-            } else {
-                Ok(None)
-            }
+            Frames::new(stream.into()).map_err(failed)
         })
     }
 

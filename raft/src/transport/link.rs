@@ -15,41 +15,36 @@ use super::{Progress, removed, time_to_send};
 
 /// Time limit for the next answer while one is due, besides the time to send its message: the member's disk may be slow.
 const REPLY: Duration = Duration::from_secs(2);
-/// How long a member without frames is called by gRPC before it is asked again: it may have been upgraded.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
 
-/// Connects; `None` if the member runs a version without frames.
-pub(super) type Connecting = BoxFuture<'static, Result<Option<Frames>, Status>>;
+pub(super) type Connecting = BoxFuture<'static, Result<Frames, Status>>;
 
 #[derive(Default)]
 pub(super) enum Link {
     #[default]
     Closed,
-    /// Kept across calls: a heartbeat may time out before a slow host connects.
+    /// Kept across calls: the engine may drop a call before a slow host connects.
     Connecting(Connecting),
     Open(Box<Connection>),
-    /// The member only speaks gRPC; valid until this time.
-    Grpc(Instant),
 }
 
 impl Link {
-    /// Connects unless that is done; afterwards it is `Open` or `Grpc`. Cancel-safe.
-    pub(super) async fn open(&mut self, connect: impl FnOnce() -> Connecting) -> Result<(), Status> {
-        match self {
-            Link::Open(connection) if connection.usable => return Ok(()),
-            Link::Grpc(until) if Instant::now() < *until => return Ok(()),
-            Link::Connecting(_) => {}
-            Link::Closed | Link::Open(_) | Link::Grpc(_) => *self = Link::Connecting(connect()),
-        }
-        if let Link::Connecting(connecting) = self {
-            let connected = connecting.await;
+    /// Returns a usable connection, and connects if there is none. Cancel-safe.
+    pub(super) async fn open(&mut self, connect: impl Fn() -> Connecting) -> Result<&mut Connection, Status> {
+        if matches!(self, Link::Open(connection) if !connection.usable) {
             *self = Link::Closed;
-            *self = match connected? {
-                Some(frames) => Link::Open(Box::new(Connection::new(frames))),
-                None => Link::Grpc(Instant::now() + ASK_AGAIN),
-            };
         }
-        Ok(())
+        loop {
+            match self {
+                Link::Open(connection) => return Ok(connection),
+                Link::Closed => *self = Link::Connecting(connect()),
+                Link::Connecting(connecting) => {
+                    let connected = connecting.await;
+                    // A future that has failed must not be polled again.
+                    *self = Link::Closed;
+                    *self = Link::Open(Box::new(Connection::new(connected?)));
+                }
+            }
+        }
     }
 }
 

@@ -42,12 +42,15 @@ pub(super) struct Pipeline<'a, S> {
 impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     /// Sends `first`, which precedes `requests`. It does not wait in the outbox, as it may be a heartbeat.
     pub(super) fn start(
-        (dialer, target): (&'a Dialer, u64),
+        dialer: &'a Dialer,
+        target: u64,
         connection: &'a mut Connection,
         first: AppendRequest,
         requests: S,
     ) -> Result<Self, Status> {
-        let (stale, waiting, outbox) = (connection.unanswered(), dialer.waiting(target), Outbox::new(Instant::now()));
+        let stale = connection.unanswered();
+        let waiting = dialer.waiting(target);
+        let outbox = Outbox::new(Instant::now());
         let mut pipeline = Pipeline { dialer, target, connection, requests: Some(requests), outbox, waiting, stale };
         if pipeline.has_space() {
             pipeline.send(&first)?

@@ -100,15 +100,6 @@ impl Node {
         self.listening = Some(serve(listener, &identity, &self.cluster));
     }
 
-    /// Serves the cluster port as the versions without frames do.
-    pub async fn listen_without_frames(&mut self) {
-        self.stop_listening().await;
-        let mut config = rustls::ServerConfig::clone(&tls::server_config(&self.cluster.identity().unwrap()).unwrap());
-        config.alpn_protocols.retain(|protocol| protocol != tls::FRAMES);
-        let listener = TcpListener::bind(self.address).await.unwrap();
-        self.listening = Some(serve_with(listener, Arc::new(config), Arc::clone(&self.cluster)));
-    }
-
     /// Closes the cluster port and its connections. This member can still call others.
     pub async fn stop_listening(&mut self) {
         if let Some((stop, task)) = self.listening.take() {
@@ -166,15 +157,8 @@ pub fn serve(
     identity: &NodeIdentity,
     cluster: &Arc<RaftCluster>,
 ) -> (CancellationToken, JoinHandle<()>) {
-    serve_with(listener, tls::server_config(identity).unwrap(), Arc::clone(cluster))
-}
-
-fn serve_with(
-    listener: TcpListener,
-    config: Arc<rustls::ServerConfig>,
-    cluster: Arc<RaftCluster>,
-) -> (CancellationToken, JoinHandle<()>) {
-    let acceptor = tokio_rustls::TlsAcceptor::from(config);
+    let acceptor = tokio_rustls::TlsAcceptor::from(tls::server_config(identity).unwrap());
+    let cluster = Arc::clone(cluster);
     let stop = CancellationToken::new();
     let stopping = stop.clone();
     let task = tokio::spawn(async move {

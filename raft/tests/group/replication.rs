@@ -1,4 +1,4 @@
-//! How entries and heartbeats reach the members: frames, gRPC for earlier versions, learners.
+//! How entries and heartbeats reach the members: frames and learners.
 
 use std::time::Duration;
 
@@ -9,19 +9,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::group::harness::*;
 use crate::group::{restore, segments};
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_without_frames_are_served_by_grpc() {
-    logging();
-    let mut nodes = group(3).await;
-    for node in &mut nodes {
-        node.listen_without_frames().await;
-    }
-    for (i, node) in nodes.iter().enumerate() {
-        write_with_retry(&node.cluster, &format!("via{i}")).await;
-    }
-    until("all have all", || nodes.iter().all(|n| (0..3).all(|i| has(&n.cluster, &format!("via{i}"))))).await;
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_reads_what_others_wrote_and_gets_the_last_of_many_commits() {
