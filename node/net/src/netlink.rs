@@ -8,17 +8,16 @@ pub(crate) mod routes;
 pub(crate) mod tunnels;
 mod vlans;
 
-use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 use std::{fmt, io};
 
-use futures_util::TryStreamExt;
+use futures_util::{Stream, TryStreamExt};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage};
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVlan};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{HwAddr, IfName};
 pub(crate) use routes::{add_route, default_link, remove_route, routes};
@@ -123,46 +122,38 @@ pub(crate) struct Change {
 
 /// All links with their addresses.
 pub(crate) async fn links() -> io::Result<Vec<Link>> {
-    with(async |handle| {
-        let messages: Vec<_> = handle.link().get().execute().try_collect().await?;
-        let mut links: Vec<Link> = messages.into_iter().map(link_from).collect();
-        let addresses: Vec<_> = handle.address().get().execute().try_collect().await?;
-        for message in addresses {
-            let link = links.iter_mut().find(|link| link.index == message.header.index);
-            if let (Some(link), Some(address)) = (link, address_from(&message)) {
-                link.addresses.push(address);
-            }
+    let messages = dump(|handle| handle.link().dump().execute()).await?;
+    let mut links: Vec<Link> = messages.into_iter().map(link_from).collect();
+    for message in dump(|handle| handle.address().dump().execute()).await? {
+        let link = links.iter_mut().find(|link| link.index == message.header.index);
+        if let (Some(link), Some(address)) = (link, address_from(&message)) {
+            link.addresses.push(address);
         }
-        Ok(links)
-    })
-    .await
+    }
+    Ok(links)
 }
 
 /// One link, if it exists.
 pub(crate) async fn link(name: &IfName) -> io::Result<Option<Link>> {
     let found = with(async |handle| {
-        let get = handle.link().get().match_name(name.as_str());
-        let Some(message) = std::pin::pin!(get.execute()).try_next().await? else {
-            return Ok(None);
-        };
-        let mut link = link_from(message);
-        let addresses = handle.address().get().set_link_index_filter(link.index);
-        let addresses: Vec<_> = addresses.execute().try_collect().await?;
-        let own = addresses.iter().filter(|message| message.header.index == link.index);
-        link.addresses = own.filter_map(address_from).collect();
-        Ok(Some(link))
-    })
-    .await;
-    match found {
-        Err(error) if is_no_device(&error) => Ok(None),
-        other => other,
-    }
+        let get = handle.link().dump().match_name(name.as_str());
+        std::pin::pin!(get.execute()).try_next().await
+    });
+    let mut link = match found.await {
+        Ok(Some(message)) => link_from(message),
+        Ok(None) => return Ok(None),
+        Err(error) if is_no_device(&error) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let addresses = dump(|handle| handle.address().dump().match_ifindex(link.index).execute()).await?;
+    link.addresses = addresses.iter().filter_map(address_from).collect();
+    Ok(Some(link))
 }
 
 pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> {
     with(async |handle| {
         // Without an explicit address the bridge would use the lowest one of its ports.
-        let message = LinkBridge::new(name.as_str()).address(mac.0.to_vec()).build();
+        let message = LinkBridge::new(name.as_str()).address(mac.0.to_vec()).up().build();
         handle.link().add(message).execute().await
     })
     .await
@@ -186,7 +177,7 @@ pub(crate) async fn create_vlan(name: &IfName, parent: u32, vlan: u16) -> io::Re
 
 pub(crate) async fn change(index: u32, change: Change) -> io::Result<()> {
     with(async |handle| {
-        let mut message = LinkUnspec::new_with_index(index);
+        let mut message = LinkUnspec::new_with_ifindex(index);
         if let Some(mac) = change.mac {
             message = message.address(mac.0.to_vec());
         }
@@ -209,7 +200,7 @@ pub(crate) async fn change(index: u32, change: Change) -> io::Result<()> {
 
 /// Deletes a link; succeeds if it does not exist.
 pub(crate) async fn delete(index: u32) -> io::Result<()> {
-    match with(async |handle| handle.link().del(index).execute().await).await {
+    match with(async |handle| handle.link().del_ifindex(index).execute().await).await {
         Err(error) if is_no_device(&error) => Ok(()),
         other => other,
     }
@@ -217,15 +208,12 @@ pub(crate) async fn delete(index: u32) -> io::Result<()> {
 
 /// Adds an address; succeeds if the link already has it.
 pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
-    let added = with(async |handle| {
-        let mut request = handle.address().add(index, net.addr(), net.prefix_len());
-        if net.addr().is_ipv6() {
-            // We assign each address only once, so duplicate address detection would only cause a delay.
-            let flags = AddressAttribute::Flags(AddressFlags::Nodad);
-            request.message_mut().attributes.push(flags);
-        }
-        request.execute().await
-    });
+    let mut message = AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(net.addr(), net.prefix_len());
+    if net.addr().is_ipv6() {
+        // We assign each address only once, so duplicate address detection would only cause a delay.
+        message = message.flags(AddressFlags::NoDad);
+    }
+    let added = with(async |handle| handle.address().add(message.build()).execute().await);
     match added.await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EEXIST) => Ok(()),
         other => other,
@@ -234,13 +222,24 @@ pub(crate) async fn add_address(index: u32, net: IpNet) -> io::Result<()> {
 
 /// Removes an address; succeeds if the link does not have it.
 pub(crate) async fn remove_address(index: u32, address: Address) -> io::Result<()> {
-    let message = match address.ip {
-        IpAddr::V4(ip) => AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, address.prefix).build(),
-        IpAddr::V6(ip) => AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, address.prefix).build(),
-    };
-    match with(async |handle| handle.address().del(message).execute().await).await {
+    match with(async |handle| handle.address().del_ip(index, address.ip, address.prefix).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
         other => other,
+    }
+}
+
+/// Collects a list. The kernel sends a long list in parts, and reports an interruption if it changes between two of them,
+/// as it does whenever a guest starts or stops. The list is then requested again.
+async fn dump<T, S>(request: impl Fn(Handle) -> S) -> io::Result<Vec<T>>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        match with(|handle| request(handle).try_collect()).await {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted && Instant::now() < deadline => {}
+            result => return result,
+        }
     }
 }
 
@@ -254,7 +253,10 @@ where
         // The connection only ends by itself when its socket breaks.
         tokio::select! {
             answer = request(handle) => answer.map_err(to_io),
-            () = connection => Err(io::Error::other("the netlink socket was closed")),
+            ended = connection => match ended {
+                Ok(()) => Err(io::Error::other("the netlink socket was closed")),
+                Err(error) => Err(io::Error::other(error)),
+            },
         }
     };
     let late = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond");
@@ -264,6 +266,7 @@ where
 fn to_io(error: rtnetlink::Error) -> io::Error {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.to_io(),
+        rtnetlink::Error::IncompleteDump => io::Error::new(io::ErrorKind::Interrupted, error),
         other => io::Error::other(other),
     }
 }

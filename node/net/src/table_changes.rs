@@ -7,7 +7,6 @@
 use std::io;
 
 use nix::libc;
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
 use crate::table::MARKER;
@@ -36,8 +35,8 @@ impl TableChanges {
     /// # Errors
     /// The kernel has no netfilter, or this process does not have `CAP_NET_ADMIN`.
     pub fn watch() -> io::Result<Self> {
-        let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
+        let socket = TokioSocket::new(libc::NETLINK_NETFILTER)?;
+        socket.socket_ref().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
         Ok(Self { socket, transaction: Transaction::default() })
     }
 

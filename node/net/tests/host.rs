@@ -38,6 +38,28 @@ fn spec() -> BridgeSpec {
 const MAC: HwAddr = HwAddr([0, 0x16, 0x3e, 1, 2, 3]);
 
 #[test]
+fn interfaces_are_listed_while_others_come_and_go() {
+    const STABLE: usize = 100;
+    in_namespace(async || {
+        let host = TestBed::new().host();
+        // So many that the kernel sends the list in several parts.
+        for number in 0..STABLE {
+            out(&format!("ip link add stable{number} type bridge"));
+        }
+        let changes = std::thread::spawn(|| {
+            for number in 0..100 {
+                out(&format!("ip link add new{number} type bridge"));
+            }
+        });
+        while !changes.is_finished() {
+            let links = host.list_links().await.unwrap();
+            assert_eq!(links.iter().filter(|link| link.name.starts_with("stable")).count(), STABLE);
+        }
+        changes.join().unwrap();
+    });
+}
+
+#[test]
 fn serves_a_guest_and_cleans_up() {
     in_namespace(async || {
         let bed = TestBed::new();

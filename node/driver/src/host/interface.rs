@@ -2,11 +2,10 @@
 
 use std::io;
 
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage};
+use rtnetlink::packet_core::{Emitable, NLM_F_REQUEST, NetlinkMessage};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::sys::Socket;
-use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 /// Whether the host has a network interface of this name.
 ///
@@ -22,14 +21,13 @@ fn reply_type(name: &str) -> io::Result<u16> {
     link.attributes.push(LinkAttribute::IfName(name.split_once(':').map_or(name, |(link, _)| link).into()));
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(link));
     request.header.flags = NLM_F_REQUEST;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
-    let socket = Socket::new(NETLINK_ROUTE)?;
+    let mut bytes = Vec::new();
+    request.emit(&mut bytes).map_err(io::Error::other)?;
+    let socket = Socket::new(nix::libc::NETLINK_ROUTE)?;
     socket.send(&bytes, 0)?;
     // The length and the type in `nlmsghdr`. The kernel has replied by now, and discards the rest.
     let mut header = [0; 6];
-    socket.recv(&mut &mut header[..], 0)?;
+    socket.recv(&mut header, 0)?;
     Ok(u16::from_ne_bytes([header[4], header[5]]))
 }
 

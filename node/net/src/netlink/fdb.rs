@@ -3,14 +3,14 @@
 use std::io;
 use std::net::IpAddr;
 
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 
-use super::with;
+use super::{dump, with};
 use crate::HwAddr;
 
 /// Stands for all frames that have no entry: broadcasts, and those for unknown addresses.
@@ -25,10 +25,7 @@ pub(crate) struct Entry {
 }
 
 pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
-    let all: Vec<NeighbourMessage> = with(async |handle| {
-        handle.neighbours().get().set_address_family(AddressFamily::Bridge).execute().try_collect().await
-    })
-    .await?;
+    let all = dump(|handle| handle.neighbour().dump().match_family(AddressFamily::Bridge).execute()).await?;
     Ok(all.iter().filter(|message| message.header.ifindex == index).filter_map(entry).collect())
 }
 
@@ -36,9 +33,9 @@ pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
 pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewNeighbour(message(index, entry)));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
-    with(async |mut handle| {
-        let mut replies = handle.request(request)?;
-        while let Some(reply) = replies.next().await {
+    with(async |handle| {
+        let mut replies = std::pin::pin!(handle.request(request)?);
+        while let Some(reply) = replies.try_next().await? {
             if let NetlinkPayload::Error(error) = reply.payload {
                 return Err(rtnetlink::Error::NetlinkError(error));
             }
@@ -50,7 +47,7 @@ pub(crate) async fn append(index: u32, entry: Entry) -> io::Result<()> {
 
 /// Removes an entry; succeeds if it does not exist.
 pub(crate) async fn remove(index: u32, entry: Entry) -> io::Result<()> {
-    match with(async |handle| handle.neighbours().del(message(index, entry)).execute().await).await {
+    match with(async |handle| handle.neighbour().del(message(index, entry)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
         other => other,
     }
@@ -68,15 +65,13 @@ fn message(index: u32, entry: Entry) -> NeighbourMessage {
 }
 
 fn entry(message: &NeighbourMessage) -> Option<Entry> {
-    let (mut mac, mut host) = (None, None);
+    let mut mac = None;
+    let mut host = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(bytes) => mac = <[u8; 6]>::try_from(bytes.as_slice()).ok(),
-            // The message is of the bridge family, so only the length tells that of the address.
-            NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
-                let ipv4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
-                host = ipv4.or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from)).ok();
-            }
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => host = Some(IpAddr::V4(*ip)),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) => host = Some(IpAddr::V6(*ip)),
             _ => {}
         }
     }

@@ -3,38 +3,32 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::RouteMessageBuilder;
 
-use super::with;
+use super::{dump, with};
 
 /// The subnets that are routed to the link. Lists all routes of the host.
 pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
-    with(async |handle| {
-        let mut found = Vec::new();
-        let (v4, v6) = (RouteMessageBuilder::<Ipv4Addr>::new(), RouteMessageBuilder::<Ipv6Addr>::new());
-        for family in [v4.build(), v6.build()] {
-            let messages: Vec<_> = handle.route().get(family).execute().try_collect().await?;
-            found.extend(messages.iter().filter_map(|message| subnet(message, index)));
-        }
-        Ok(found)
-    })
-    .await
+    let mut found = Vec::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        found.extend(all_routes(family).await?.iter().filter_map(|message| subnet(message, index)));
+    }
+    Ok(found)
+}
+
+async fn all_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
+    dump(|handle| handle.route().dump().match_family(family).execute()).await
 }
 
 /// The link that packets to everywhere else leave by.
 pub(crate) async fn default_link(v4: bool) -> io::Result<Option<u32>> {
-    let family = if v4 {
-        RouteMessageBuilder::<Ipv4Addr>::new().build()
-    } else {
-        RouteMessageBuilder::<Ipv6Addr>::new().build()
-    };
-    let messages: Vec<RouteMessage> =
-        with(async |handle| handle.route().get(family).execute().try_collect().await).await?;
+    let family = if v4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let messages = all_routes(family).await?;
     Ok(messages.iter().filter_map(way_out).min().map(|(_, index)| index))
 }
 
@@ -71,11 +65,13 @@ pub(crate) async fn remove_route(index: u32, net: IpNet) -> io::Result<()> {
 fn message(index: u32, net: IpNet) -> RouteMessage {
     match net {
         IpNet::V4(net) => {
-            let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(net.network(), net.prefix_len());
+            let route =
+                RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(net.network(), net.prefix_len());
             route.output_interface(index).scope(RouteScope::Link).build()
         }
         IpNet::V6(net) => {
-            let route = RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(net.network(), net.prefix_len());
+            let route =
+                RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(net.network(), net.prefix_len());
             route.output_interface(index).build()
         }
     }

@@ -69,7 +69,7 @@ pub(crate) async fn create(request: LinkMessage) -> io::Result<()> {
 /// Whether a link is what the request would create.
 pub(crate) async fn is_as_requested(index: u32, request: &LinkMessage) -> io::Result<bool> {
     with(async |handle| {
-        let get = handle.link().get().match_index(index);
+        let get = handle.link().dump().match_ifindex(index);
         let found = std::pin::pin!(get.execute()).try_next().await?;
         Ok(found.is_some_and(|found| has_settings(&found, request)))
     })

@@ -15,7 +15,7 @@ const LAST: u16 = 4094;
 /// Whether a bridge filters VLANs.
 pub(crate) async fn filters_vlans(bridge: u32) -> io::Result<bool> {
     with(async |handle| {
-        let get = handle.link().get().match_index(bridge);
+        let get = handle.link().dump().match_ifindex(bridge);
         let found = std::pin::pin!(get.execute()).try_next().await?;
         Ok(found.is_some_and(|message| message.attributes.iter().any(filters)))
     })
@@ -37,7 +37,7 @@ pub(crate) async fn set_vlans(port: u32, vlans: &Vlans) -> io::Result<()> {
     if let Some(vlan) = vlans.untagged {
         let (first, plain) = (LinkBridgeVlan::new(port), BridgeVlanInfoFlags::empty());
         let all = first.vlan_range_start(1, plain).vlan_range_end(LAST, plain).build();
-        with(async |handle| handle.link().del_with_message(all).execute().await).await?;
+        with(async |handle| handle.link().del(all).execute().await).await?;
         message = message.vlan(vlan, BridgeVlanInfoFlags::Pvid | BridgeVlanInfoFlags::Untagged);
     }
     for vlan in &vlans.tagged {
@@ -49,6 +49,6 @@ pub(crate) async fn set_vlans(port: u32, vlans: &Vlans) -> io::Result<()> {
 
 /// Brings a link down.
 pub(crate) async fn bring_down(index: u32) -> io::Result<()> {
-    let message = LinkUnspec::new_with_index(index).down().build();
+    let message = LinkUnspec::new_with_ifindex(index).down().build();
     with(async |handle| handle.link().change(message).execute().await).await
 }
