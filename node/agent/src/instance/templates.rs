@@ -29,6 +29,7 @@ use basalt_port::files::{FileError, Files, OpenOptions, Tree};
 use basalt_port::parts::{ImageParts, MAX_TEMPLATE};
 use basalt_types::image_metadata::ImageTemplate;
 use bytes::Bytes;
+use minijinja::syntax::SyntaxConfig;
 use minijinja::{Environment, Value, context};
 
 use crate::Context;
@@ -152,14 +153,15 @@ impl Subject<'_> {
         let about = context! {
             name => instance.name.to_string(),
             type => instance.spec.kind.as_str(),
-            architecture => instance.spec.architecture,
+            architecture => instance.spec.architecture.clone(),
             project => instance.project.to_string(),
             ephemeral => instance.spec.ephemeral.to_string(),
             privileged => keys::instance::SECURITY_PRIVILEGED.of(&config).to_string(),
         };
         let mut environment = Environment::new();
         environment.set_fuel(Some(FUEL));
-        environment.set_keep_trailing_newline(true);
+        let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(|error| chain(&error))?;
+        environment.set_syntax(syntax);
         // The files are not HTML.
         environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
         let known = config.clone();
@@ -170,11 +172,11 @@ impl Subject<'_> {
         let context = context! {
             trigger => self.trigger,
             path => self.path,
-            container => about,
+            container => about.clone(),
             instance => about,
             config => config,
             devices => devices,
-            properties => self.template.properties,
+            properties => self.template.properties.clone(),
         };
         let template = environment.template_from_str(source).map_err(|error| chain(&error))?;
         let mut made = Bounded(Vec::new());
