@@ -21,7 +21,8 @@ type Names = &'static [&'static str];
 /// Reads an object. `shown` is the complete object as `show` prints it: its other fields are read-only.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> {
     let (text, trail) = (without_empty_documents(text), Trail::default());
-    let object = serde_saphyr::with_deserializer_from_str(text, |inner| {
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    let object = serde_saphyr::with_deserializer_from_str_with_options(text, options, |inner| {
         T::deserialize(Node { inner, place: Place { trail: &trail, shown } })
     });
     if is_blank(text) || trail.empty.get() {
@@ -378,6 +379,12 @@ mod tests {
         );
         let empty = refused::<Acl>("ingress:\n- action: allow\n  destnation:\n");
         assert!(empty.starts_with("line 3: unknown field \"destnation\""), "{empty}");
+    }
+
+    #[test]
+    fn numbers_and_booleans_may_be_quoted() {
+        let values: (u16, bool) = read(r#"["8443", 'true']"#, &Value::Null).unwrap();
+        assert_eq!(values, (8443, true));
     }
 
     #[test]

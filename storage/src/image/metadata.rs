@@ -5,6 +5,7 @@ use std::io::Read;
 
 use basalt_model::Timestamp;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::Error;
 
@@ -53,10 +54,15 @@ pub(super) fn read(stream: &mut dyn Read) -> Result<ImageMetadata, Error> {
     parse(&text)
 }
 
+/// Deserializes a view of `metadata.yaml`, whose authors may quote numbers and booleans.
+pub(super) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, serde_saphyr::Error> {
+    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true })
+}
+
 /// Parses `metadata.yaml`. Unknown keys are ignored.
 fn parse(text: &str) -> Result<ImageMetadata, Error> {
     let bad = |why: String| Error::invalid("image metadata.yaml", why);
-    let raw: Raw = serde_saphyr::from_str(text).map_err(|error| bad(error.to_string()))?;
+    let raw: Raw = from_yaml(text).map_err(|error| bad(error.to_string()))?;
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     if raw.architecture.is_empty() || raw.architecture.len() > 32 || !raw.architecture.chars().all(plain) {
         return Err(bad(format!("architecture {:?} is invalid", raw.architecture)));
@@ -114,6 +120,8 @@ mod tests {
         let found: Vec<_> = found.properties.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
         assert_eq!(found, expect);
         assert!(parse("architecture: x86_64\nproperties:\n").unwrap().properties.is_empty());
+        let quoted = parse("architecture: x86_64\ncreation_date: '1700000000'\n").unwrap();
+        assert_eq!(quoted.creation_date, Timestamp(1_700_000_000_000_000));
     }
 
     #[test]

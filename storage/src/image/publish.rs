@@ -147,7 +147,7 @@ fn metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
         Err(error) => return Err(error),
     };
     // Invalid or missing metadata has nothing to keep.
-    let old: Kept = serde_saphyr::from_str(&old).unwrap_or_default();
+    let old: Kept = super::metadata::from_yaml(&old).unwrap_or_default();
     let mut new = json!({
         "architecture": publication.architecture,
         "creation_date": publication.created_at.secs(),

@@ -79,7 +79,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, PortError> {
         let why: String = error.to_string().lines().next().unwrap_or_default().chars().take(200).collect();
         PortError::Invalid(format!("cannot read the backup index: {why}"))
     };
-    serde_saphyr::from_str(text).map_err(invalid)
+    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true }).map_err(invalid)
 }
 
 #[derive(Default, Deserialize)]
