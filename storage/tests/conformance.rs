@@ -24,7 +24,7 @@ use basalt_storage::fake::FakeStore;
 use basalt_storage::testing::{self, Subject, make_files, open_root};
 use basalt_storage::{ErrorKind, Origin, StorageHost, Store, left_pools, open_pool, remove_pool, take_pool};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use shifting::shifted_volumes;
 

@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 /// Deadline for a run that begins again; two suites may share two cores.

@@ -16,7 +16,7 @@ use basalt_tests::load::Load;
 use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ fn fifty_rounds() {
 
 fn survives(rounds: u64) {
     require!(facility::containers());
-    let seed = number("CHAOS_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seed = number("CHAOS_SEED").unwrap_or_else(rand::random);
     let rounds = number("CHAOS_ROUNDS").unwrap_or(rounds);
     println!("CHAOS_SEED={seed} CHAOS_ROUNDS={rounds} replays the choices of this run");
     let mut random = StdRng::seed_from_u64(seed);

@@ -10,7 +10,7 @@ use basalt_tests::image::{self, Archive, hostile};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, facility, host, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 mod bridges;
@@ -225,7 +225,7 @@ fn a_guest_that_ends_is_started_again_when_asked() {
 /// control the run.
 fn killed_at_any_moment(storage: &str, rounds: u32) {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-    let seed = number("HOST_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seed = number("HOST_SEED").unwrap_or_else(rand::random);
     let rounds = number("HOST_ROUNDS").unwrap_or(u64::from(rounds));
     println!("HOST_SEED={seed} HOST_ROUNDS={rounds} replays this run");
     let mut random = StdRng::seed_from_u64(seed);

@@ -29,7 +29,7 @@ use basalt_tests::migration::{owner, relocate};
 use basalt_tests::testbed::{Options, Testbed};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -297,7 +297,7 @@ fn rebuilt(api: &Api) -> anyhow::Result<bool> {
 /// orphaned or lost.
 fn killed_at_any_moment(storage: &str, rounds: u32) {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-    let seed = number("HOST_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seed = number("HOST_SEED").unwrap_or_else(rand::random);
     let rounds = number("HOST_ROUNDS").unwrap_or(u64::from(rounds));
     println!("HOST_SEED={seed} HOST_ROUNDS={rounds} replays this run");
     let mut random = StdRng::seed_from_u64(seed);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, require, wait};
-use rand::RngCore;
+use rand::Rng;
 
 const MIB: u64 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, migration, require, wait};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;

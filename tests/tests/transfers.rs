@@ -12,7 +12,7 @@ use basalt_tests::api::Api;
 use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{census, facility, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Random secrets and hashes, as hexadecimal text.
 
 use basalt_model::Fingerprint;
-use rand::RngCore;
+use rand::Rng;
 use sha2::{Digest, Sha256};
 
 /// Returns 32 random bytes in hexadecimal.

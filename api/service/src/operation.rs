@@ -19,7 +19,7 @@ use basalt_port::clock;
 use basalt_types::event::{Kind, Requestor};
 use basalt_types::operation::{Class, Operation, Status};
 use futures_util::FutureExt;
-use rand::RngCore;
+use rand::Rng;
 use serde_json::{Map, Value};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use basalt_migration::lease::rules::Permission;
 use basalt_model::{NodeId, Version};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::lease::member::Member;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use basalt_migration::lease::rules::{Grants, Lease};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub(crate) struct Member {

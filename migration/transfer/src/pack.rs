@@ -53,7 +53,7 @@ pub(crate) async fn unpack(packed: Bytes) -> io::Result<Bytes> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     use super::*;
 

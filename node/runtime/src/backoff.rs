@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 /// Doubling delays between `min` and `max`; each is drawn from the upper half of its step.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Backoff {
 impl Backoff {
     /// A backoff that starts at `min` and never exceeds `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
-        Self::with_rng(min, max, SmallRng::from_os_rng())
+        Self::with_rng(min, max, rand::make_rng())
     }
 
     /// The same with a chosen seed: for simulations that must replay.

@@ -184,7 +184,7 @@ fn healthy(state: &ClusterState, id: u64, me: u64) -> bool {
 #[test]
 fn plans_converge() {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     for seed in 0..300 {
         let mut random = SmallRng::seed_from_u64(seed);
         let count = random.random_range(1..8u64);
@@ -300,7 +300,7 @@ impl Simulation {
 #[test]
 fn no_accepted_removal_breaks_the_quorum() {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let (mut accepted, mut refused) = (0, 0);
     for seed in 0..500 {
         let mut random = SmallRng::seed_from_u64(seed);

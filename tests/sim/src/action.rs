@@ -1,6 +1,6 @@
 //! The random actions of the simulation: each of them is small, and some are more likely than others.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::world::World;
 use super::{agent, client, consensus, controller, fault};

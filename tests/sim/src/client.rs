@@ -10,7 +10,7 @@ use basalt_model::command::{MemberCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, Intent, Phase, Placement, StopMode};
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::{Command, Fingerprint, InstanceId, NodeId, Timestamp};
-use rand::Rng;
+use rand::RngExt;
 
 use super::log::{Outcome, Proposer};
 use super::member;

@@ -3,7 +3,7 @@
 pub(super) mod membership;
 
 use basalt_model::{Command, NodeId};
-use rand::Rng;
+use rand::RngExt;
 
 use self::membership::Admission;
 use super::log::{Outcome, Stage};

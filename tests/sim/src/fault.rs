@@ -4,7 +4,7 @@ use basalt_driver::State;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Phase, Report};
 use basalt_model::{Command, Epoch, Generation, InstanceId, NodeId, Timestamp};
-use rand::Rng;
+use rand::RngExt;
 
 use super::host::Volume;
 use super::node::AgentState;

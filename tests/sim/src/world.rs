@@ -7,7 +7,7 @@ use basalt_model::member::voting::Group;
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{Command, Epoch, InstanceId, NodeId, PoolName, SnapshotId, Timestamp, testing};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::client::Client;
 use super::log::{Log, Outcome, Proposal, Proposer, Stage};

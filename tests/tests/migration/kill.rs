@@ -18,7 +18,7 @@ use basalt_tests::migration::{ask, owner};
 use basalt_tests::testbed::{Cut, Node, Testbed};
 use basalt_tests::{facility, host, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::migration::outcome::Outcome;
 use crate::migration::phase::{Phase, Watch};

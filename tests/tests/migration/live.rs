@@ -9,7 +9,7 @@ use basalt_tests::migration::{cluster, owner, relocate};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::{census, facility, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::migration::counter::{self, last};

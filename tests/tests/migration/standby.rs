@@ -9,7 +9,7 @@ use basalt_tests::migration::{owner, relocate, standby_file};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::{census, facility, require, wait};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::migration::SECOND;
@@ -36,7 +36,7 @@ fn copy(bed: &Testbed) -> Result<Option<(&Node, PathBuf)>> {
 fn a_copy_follows_and_a_move_begins_with_it() {
     require!(facility::containers());
     let seed = std::env::var("HOST_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed: u64 = seed.unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seed: u64 = seed.unwrap_or_else(rand::random);
     println!("HOST_SEED={seed} replays this run");
     let mut random = StdRng::seed_from_u64(seed);
     let bed = counting(false).unwrap();

@@ -7,7 +7,7 @@ use basalt_tests::compat::{Cli, Client};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, require};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::{run, stderr, with_files};
 

@@ -7,7 +7,7 @@ use basalt_model::network::{Network, NetworkKind, nat_key, span};
 use basalt_model::{ProjectName, StateView};
 use basalt_types::Map;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use crate::call::Call;

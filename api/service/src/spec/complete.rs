@@ -9,7 +9,7 @@ use basalt_model::limit::{Cpu, most_processors};
 use basalt_model::restriction::check_vm_directories;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     changed, clash, failover_without_standby, fixed_address, imposed, invalid_device, nat, new_values, own_places,

@@ -12,7 +12,7 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::Store;
 use basalt_transfer::{Connection, Freeze, Library, Link, Refusal, Request, Scratch, Sessions, VolumeExport};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::Notify;
 

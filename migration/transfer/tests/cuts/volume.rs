@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use basalt_storage::confined::{NodeKind, Tree, Visit};
 use basalt_storage::{NewVolume, Origin, Store, TreeView};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 /// Everything that must be the same, by path.
 pub(crate) type Contents = BTreeMap<PathBuf, String>;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::confined::{Node, NodeKind, Tree, Visit};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rustix::fs::{FallocateFlags, XattrFlags, copy_file_range, fallocate, ioctl_ficlone, lremovexattr, lsetxattr};

@@ -10,7 +10,7 @@ use basalt_model::keys::{bridge, instance as keys};
 use basalt_model::network::port;
 use basalt_model::{InstanceId, Mac, StateView};
 use basalt_step::StepError;
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 
 use crate::Context;

@@ -21,7 +21,7 @@ use basalt_model::{Command, InstanceId, StateView};
 use basalt_pools::layout;
 use basalt_step::StepError;
 use basalt_storage::Attached;
-use rand::Rng;
+use rand::RngExt;
 use uuid::Uuid;
 
 use super::plan::Desired;

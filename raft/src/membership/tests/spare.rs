@@ -3,7 +3,7 @@
 use basalt_model::level::{LEVEL_9, LEVEL_10};
 use basalt_model::member::voting::MAX_LEARNERS;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

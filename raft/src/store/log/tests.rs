@@ -298,7 +298,7 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
 #[tokio::test]
 async fn random_histories_are_read_back() {
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     for seed in 0..12 {
         let mut random = SmallRng::seed_from_u64(seed);
         let dir = TempDir::new().unwrap();

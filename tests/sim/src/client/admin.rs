@@ -5,7 +5,7 @@ use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::image::Image;
 use basalt_model::member::{Duty, Member, Role};
 use basalt_model::{Command, ImageKey, NodeId, Timestamp, testing};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Goal, fingerprint, request};
 use crate::world::World;

@@ -8,7 +8,7 @@ use basalt_model::target::Target;
 use basalt_model::{
     Command, InstanceId, InstanceName, MemberName, NodeId, SnapshotId, SnapshotName, Timestamp, testing,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Goal, Known, fingerprint, request};
 use crate::world::World;
