@@ -79,9 +79,6 @@ fn start() -> anyhow::Result<()> {
     // Not earlier: the flags above may name such a file, as in `--config <(...)`.
     basalt_runtime::inherited::close().context("cannot list the open files in /proc")?;
     let _log = basalt_node::log::start(&config.log);
-    rustls::crypto::ring::default_provider()
-        .install_default()
-        .map_err(|_| anyhow::anyhow!("a TLS provider was installed before ours"))?;
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let caught = runtime.block_on(async { basalt_runtime::inherited::catch_ignored_signals() });

@@ -90,7 +90,7 @@ impl Server {
         let leaf = leaf.signed_by(&key, &issuer).unwrap();
         let ca = dir.path().join("ca.pem");
         std::fs::write(&ca, issuer.pem()).unwrap();
-        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = rustls::ServerConfig::builder_with_provider(basalt_tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use basalt_model::Fingerprint;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -21,19 +20,14 @@ use crate::pki::{Error, certificate, fingerprint_of};
 pub const FRAMES: &[u8] = b"basalt-raft/1";
 const PROTOCOLS: [&[u8]; 3] = [FRAMES, b"h2", b"http/1.1"];
 
-/// The crypto provider of this program, named explicitly so that nothing depends on a process-wide default.
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
 /// Settings with which a member accepts other members.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error> {
     let bad = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
-    let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, provider())
+    let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, basalt_tls::provider())
         .build()
         .map_err(|e| bad("the cluster's CA")(&e))?;
     let (chain, key) = own(identity)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| bad("TLS 1.3")(&e))?
         .with_client_cert_verifier(Arc::new(LoggingVerifier(inner)))
@@ -48,7 +42,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
     let bad = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
     let (chain, key) = own(identity)?;
-    let config = ClientConfig::builder_with_provider(provider())
+    let config = ClientConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| bad("TLS 1.3")(&e))?
         .with_root_certificates(roots(identity)?)

@@ -55,7 +55,7 @@ impl Authority {
 
     pub(crate) fn server_config(&self, address: IpAddr) -> Result<rustls::ServerConfig> {
         let (leaf, key) = self.issue(address)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = basalt_tls::provider();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(config.with_no_client_auth().with_single_cert(vec![leaf.der().clone()], key)?)

@@ -30,7 +30,7 @@ pub(crate) fn observing(seen: Arc<Mutex<Option<CertificateDer<'static>>>>) -> Re
 }
 
 fn config(expect: Expect, identity: Option<&Identity>) -> Result<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basalt_tls::provider();
     let verifier = Arc::new(Verifier { expect, provider: provider.clone() });
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])

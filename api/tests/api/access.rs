@@ -64,7 +64,7 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        basalt_tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -81,7 +81,7 @@ impl Remote {
     pub(crate) fn new(address: SocketAddr, certified: bool) -> Self {
         let key = rcgen::generate_simple_self_signed(vec!["client".to_owned()]).unwrap();
         let der = key.cert.der().to_vec();
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(basalt_tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()

@@ -288,7 +288,7 @@ async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
         if roots.is_empty() {
             return Err(Error::Host("this host trusts no certificate authority: install ca-certificates".into()));
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(basalt_tls::provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| Error::Host(e.to_string()))?;
         Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))

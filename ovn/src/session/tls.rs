@@ -33,7 +33,7 @@ impl Tls {
         for authority in &pinned {
             roots.add(authority.clone()).map_err(|e| Error::invalid("CA certificate", e.to_string()))?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = basalt_tls::provider();
         let verifier = Arc::new(Verifier { roots, pinned, provider: Arc::clone(&provider) });
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])

@@ -98,7 +98,7 @@ async fn no_certificate_and_old_tls_are_refused() {
     roots.add(certificate(&secrets.ca_certificate, "ca").unwrap()).unwrap();
     let roots = Arc::new(roots);
     let builder = |versions: &[&'static rustls::SupportedProtocolVersion]| {
-        rustls::ClientConfig::builder_with_provider(tls::provider())
+        rustls::ClientConfig::builder_with_provider(basalt_tls::provider())
             .with_protocol_versions(versions)
             .unwrap()
             .with_root_certificates(Arc::clone(&roots))

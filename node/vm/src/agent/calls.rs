@@ -79,7 +79,7 @@ pub async fn accept(stream: UnixStream, keys: &Keys) -> io::Result<TlsStream<Uni
 fn tls_config(keys: &Keys) -> Result<ServerConfig, BoxError> {
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate(&keys.agent)?)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basalt_tls::provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(trusted.into(), Arc::clone(&provider)).build()?;
     let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
@@ -105,7 +105,7 @@ mod tests {
         let mut trusted = RootCertStore::empty();
         trusted.add(certificate(&keys.client).unwrap()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(keys.agent.key.as_bytes()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = basalt_tls::provider();
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let own = vec![certificate(&keys.agent).unwrap()];
         let config = config.with_root_certificates(trusted).with_client_auth_cert(own, key).unwrap();

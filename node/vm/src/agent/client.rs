@@ -207,7 +207,7 @@ fn tls_config(keys: &Keys) -> Result<ClientConfig, BoxError> {
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate(&keys.agent)?)?;
     let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basalt_tls::provider();
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
     Ok(builder.with_root_certificates(trusted).with_client_auth_cert(vec![certificate(&keys.client)?], key)?)
 }

@@ -66,8 +66,6 @@ impl LightMembers {
     pub(super) fn new(bed: &Testbed) -> Result<Self> {
         let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
-        // Another part may have installed it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let namespace = File::open(format!("/run/netns/{}", bed.fabric.netns()))?;
         let enter = move || {
             setns(&namespace, CloneFlags::CLONE_NEWNET).expect("root can enter a namespace");

@@ -19,7 +19,7 @@ fn keys() -> Keys {
 /// Accepts connections as an agent does: only our client certificate is trusted.
 fn acceptor(keys: &Keys) -> TlsAcceptor {
     let certificate = |pair: &Identity| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basalt_tls::provider();
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate(&keys.client)).unwrap();
     let verifier = WebPkiClientVerifier::builder_with_provider(trusted.into(), provider.clone()).build().unwrap();
