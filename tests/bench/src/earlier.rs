@@ -17,8 +17,8 @@ use super::{Report, Sample, Target, front, in_parallel, repeats, tls, window};
 use sides::{Cost, Sides};
 
 /// The release that everything is compared with.
-const RELEASE: &str = "05a1929";
-const LABEL: &str = "release 05a1929";
+const RELEASE: &str = "62dc527";
+const LABEL: &str = "release 0.1.0";
 /// A smaller difference counts as none.
 const TARGET: Target = Target::AtMost(1.05);
 /// Runs per side, for work that takes tens and hundreds of milliseconds.
