@@ -1,4 +1,4 @@
-//! Sets `BASALT_VERSION`: the version, and for a release build in a git clone also the commit, as in `0.1.0+05a1929`.
+//! Sets `BASALT_VERSION`: the version, and for a release build in a git clone also the commit, as in `0.2.0+1a2b3c4`.
 //! Other builds leave it out, so that a commit does not rebuild the programs and their tests. `basaltd` uses this too.
 
 use std::env::var;

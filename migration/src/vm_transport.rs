@@ -38,11 +38,11 @@ pub struct Channels {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
     Memory(Channels),
-    /// Level 10: one of the memory's channels.
+    /// One of the memory's channels.
     Channel(u8),
     /// The root disk, unless that is shared.
     Disk,
-    /// Level 9: one of the storage volumes that the VM writes to, counted in the order of their devices.
+    /// One of the storage volumes that the VM writes to, counted in the order of their devices.
     Volume(usize),
 }
 

@@ -8,7 +8,7 @@
 //!    nodes, fabric, faults, clean-up                          load (writers that remember what was acknowledged)
 //!        |                                                    census (what exists on the hosts)
 //!        |                                                    compat (stock clients, and what works with them)
-//!        |                                                    release (programs of earlier versions)
+//!        |                                                    release (programs of the previous one)
 //!        |                                                    imageserver, s3, incus (other servers)
 //!        |                                                    migration (steps of moves and failovers)
 //!        |                                                    vms (what hosts show of virtual machines)

@@ -257,10 +257,8 @@ pub struct Vm {
     /// A directory on the instance's own volume for VM state: firmware variables, certificates.
     pub state: PathBuf,
     pub firmware: FirmwareKind,
-    /// Whether its operating system is Windows.
+    /// Whether its operating system is Windows, which gets Hyper-V enlightenments.
     pub windows: bool,
-    /// Whether it gets Hyper-V enlightenments, which only Windows needs.
-    pub hyper_v: bool,
     /// Limits on the CPU with which it boots.
     pub cpu_baseline: Box<Baseline>,
     /// `hardware.nested`.

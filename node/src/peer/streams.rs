@@ -1,4 +1,4 @@
-//! Connections for volume transfers between members at level 9.
+//! Connections for volume transfers between members.
 
 use std::io;
 use std::sync::Arc;

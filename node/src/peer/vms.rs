@@ -1,4 +1,4 @@
-//! Live migration of VMs between members at level 9.
+//! Live migration of VMs between members.
 
 use std::io;
 use std::sync::Arc;

@@ -16,8 +16,6 @@ use super::daemons::{self, Daemons};
 use super::{Report, Sample, Target, front, in_parallel, repeats, tls, window};
 use sides::{Cost, Sides};
 
-/// The release that everything is compared with.
-const RELEASE: &str = "62dc527";
 const LABEL: &str = "release 0.1.0";
 /// A smaller difference counts as none.
 const TARGET: Target = Target::AtMost(1.05);
@@ -35,7 +33,7 @@ const INSTANCES: usize = CLIENTS + FEW * CREATED;
 /// When a step fails.
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("{LABEL}: three nodes on each side, `dir` pools");
-    let sides = Sides::start(&release::optimised(RELEASE)?)?;
+    let sides = Sides::start(&release::optimised(release::PREVIOUS)?)?;
     let [ours, theirs] = sides.both();
     report.ratio(("basaltd, stripped", "MB"), &ours.size()?, (LABEL, &theirs.size()?), TARGET);
     std::thread::sleep(daemons::UNTIL_IDLE);

@@ -199,12 +199,7 @@ async fn update(
     };
     let domain = keep(body.failure_domain, &member.failure_domain);
     let wanted = Member {
-        failure_domain: match (domain.as_str(), member.failure_domain.as_str()) {
-            // Both mean the default, but a leader of an earlier release takes them for two domains.
-            ("" | "default", present @ ("" | "default")) => present.to_owned(),
-            ("", _) => "default".to_owned(),
-            (named, _) => named.to_owned(),
-        },
+        failure_domain: if domain.is_empty() { "default".to_owned() } else { domain },
         description: keep(body.description, &member.description),
         groups,
         roles,

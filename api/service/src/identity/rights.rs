@@ -97,7 +97,7 @@ impl Identity {
     pub fn admitted(mut self, need: Need, view: &StateView) -> Self {
         self.need = need;
         let seen = &mut self.seen;
-        // The trust of other callers says all about their rights, and is all that members of earlier releases forward.
+        // The trust of other callers says all about their rights.
         let has_record = !self.from_member && seen.id().is_some_and(|id| view.access.identities.contains_key(&id));
         let plain = matches!(seen.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster) && seen.login.is_none();
         if seen.checked_at.is_some() || seen.access != Trust::Untrusted && (has_record || !plain) {

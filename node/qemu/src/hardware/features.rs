@@ -90,7 +90,7 @@ impl HostCpu {
             is_wanted
                 && (is_defined || is_virtual(name))
                 && common.is_none_or(|common| common.features.contains(*name))
-                && (vm.hyper_v || !is_enlightenment(name))
+                && (vm.windows || !is_enlightenment(name))
         };
         let mut features: BTreeSet<String> = self.model.features.iter().filter(is_kept).cloned().collect();
         // Such a VM may move to an older processor, on which QEMU cannot restore the counters of this one.

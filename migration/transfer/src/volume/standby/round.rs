@@ -4,7 +4,7 @@ use basalt_model::{Epoch, InstanceId, NodeId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use uuid::{Builder, Uuid, Version};
 
-/// Request for the states of one round, sent to the owner of a group; level 10.
+/// Request for the states of one round, sent to the owner of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundRequest {
     pub keeper: NodeId,

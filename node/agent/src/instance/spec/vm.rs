@@ -73,7 +73,6 @@ pub(super) fn build(
             false => FirmwareKind::Uefi,
         },
         windows,
-        hyper_v: windows,
         cpu_baseline: Box::new(view.cpu_baseline(instance)),
         nested: keys::HARDWARE_NESTED.of(config),
         // A VM whose memory can be saved cannot have directories anyway.

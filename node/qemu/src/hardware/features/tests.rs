@@ -78,7 +78,7 @@ fn a_vm_gains_features_only_on_its_own_model() {
 #[test]
 fn windows_gets_enlightenments_that_can_be_migrated() {
     let host = old();
-    let (_, cpu) = boot(&host, &host.processor, &Vm { hyper_v: true, ..Vm::default() });
+    let (_, cpu) = boot(&host, &host.processor, &Vm { windows: true, ..Vm::default() });
     assert_eq!(names(&cpu), "aes hv-relaxed hv-time kvmclock perfctr-core pmu");
 }
 
