@@ -54,10 +54,12 @@ pub fn cargo() -> Command {
 /// # Errors
 /// If this program was not built by cargo.
 pub fn target() -> Result<PathBuf> {
-    let exe = std::env::current_exe().context("path of this program")?;
-    // Not by CACHEDIR.TAG, which cargo does not write if `make web` has created the directory.
-    let profile = exe.ancestors().find(|directory| directory.join(".cargo-lock").is_file());
-    profile.and_then(Path::parent).map(Path::to_owned).context("this program does not lie in a target directory")
+    let profile = basalt_facility::profile_directory();
+    profile
+        .as_deref()
+        .and_then(Path::parent)
+        .map(Path::to_owned)
+        .context("this program does not lie in a target directory")
 }
 
 /// Waits for the lock with this name, which is held until the file is dropped. Each test is a process of its own, so

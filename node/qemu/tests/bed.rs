@@ -73,8 +73,7 @@ impl TestBed {
             basalt_facility::skip(module_path!(), why);
             None
         };
-        // Built beside this test.
-        let image_builder = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("basalt-image");
+        let image_builder = basalt_facility::profile_directory().unwrap().join("basalt-image");
         if let Some(why) = missing_requirement(&image_builder) {
             return skip(&why);
         }

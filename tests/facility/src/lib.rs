@@ -13,7 +13,7 @@ pub mod zfs;
 
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Devices of the kernel or the hardware, which no package provides.
 const DEVICES: [&str; 7] = [
@@ -53,6 +53,14 @@ pub fn skip(test: &str, why: &str) {
         // One write per line: many tests add to the file at the same time.
         let _ = opened.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
     }
+}
+
+/// Returns the directory in which cargo puts the programs of the running program's profile, such as `target/debug`. Test
+/// programs lie below it, at a depth that cargo does not promise. `None` if the program was copied elsewhere.
+pub fn profile_directory() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    // Not by CACHEDIR.TAG, which cargo does not write if `make web` has created the target directory.
+    program.ancestors().find(|directory| directory.join(".cargo-lock").is_file()).map(Path::to_owned)
 }
 
 fn names_missing_device(why: &str) -> bool {

@@ -25,12 +25,9 @@ pub fn directory() -> &'static Path {
         if let Some(given) = std::env::var_os("BASALT_BIN_DIR") {
             return PathBuf::from(given);
         }
-        let mut directory = std::env::current_exe().expect("a process has a program");
-        directory.pop();
-        let is_test = directory.ends_with("deps");
-        if is_test {
-            directory.pop();
-        }
+        let directory = basalt_facility::profile_directory().expect("BASALT_BIN_DIR is set outside a target directory");
+        let program = std::env::current_exe().expect("a process has a program");
+        let is_test = program.parent() != Some(&directory);
         let mut build = host::cargo();
         build.current_dir(env!("CARGO_MANIFEST_DIR")).args([
             "build",
