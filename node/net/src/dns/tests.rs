@@ -194,15 +194,14 @@ fn records_can_be_read_back() {
     let all = transfer(reply(&zones, &question("lab.example", Rtype::AXFR), ip(PEER), Transport::Tcp));
     let records = all[0].answer().unwrap().limit_to::<AllRecordData<_, _>>();
     let shown: Vec<String> = records.map(|record| record.unwrap().data().to_string()).collect();
-    // The library prints types it does not know as raw bytes.
     for wanted in [
         "192.0.2.9",
         "2001:db8::9",
         "10 mail.lab.example",
         "1 2 3 .",
-        r"\# 4 04 02 0a ff",
-        r"\# 5 03 01 01 0a ff",
-        r"\# 17 00 05 69 73 73 75 65 63 61 2e 65 78 61 6d 70 6c 65",
+        "4 2 ( 0AFF )",
+        "3 1 1 ( 0AFF )",
+        r#"0 issue "ca.example""#,
         "ns1.example.org",
     ] {
         let same = |text: &String| text.trim_end_matches('.') == wanted.trim_end_matches('.');
