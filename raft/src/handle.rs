@@ -171,10 +171,8 @@ impl RaftCluster {
             warn!(%error, "cannot transfer leadership");
             return;
         }
-        let mut leadership = self.leadership();
-        let transferred = leadership.wait_for(|l| l.leader.is_some_and(|id| id != core.identity.node_id));
-        match tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await {
-            Ok(_) => info!(to, "leadership transferred"),
+        match tokio::time::timeout(TRANSFER_TIMEOUT, core.successor()).await {
+            Ok(to) => info!(to, "leadership transferred"),
             Err(_) => warn!(to, "the leadership transfer timed out"),
         }
     }

@@ -362,10 +362,23 @@ async fn leadership_is_transferred_on_request() {
     let old = leader(&nodes).await;
     let began = Instant::now();
     nodes[old].cluster.leave_leadership().await;
-    assert!(!nodes[old].cluster.leadership().borrow().mine);
+    until("it has stepped down", || !nodes[old].cluster.leadership().borrow().mine).await;
     write_with_retry(&nodes[(old + 1) % 3].cluster, "after").await;
     println!("transfer to next commit: {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(5));
+}
+
+/// An agent that stops closes its ports first, so no message of the successor reaches it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_closed_port_does_not_wait_out_the_transfer() {
+    const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+    logging();
+    let mut nodes = group(3).await;
+    let mut old = nodes.remove(leader(&nodes).await);
+    old.stop_listening().await;
+    let left = tokio::time::timeout(TRANSFER_TIMEOUT - Duration::from_millis(100), old.cluster.leave_leadership());
+    left.await.expect("the transfer ends before its timeout");
+    write_with_retry(&nodes[0].cluster, "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use basalt_model::Version;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 
@@ -13,6 +15,7 @@ use crate::transport::Purpose;
 use crate::transport::proto::{ReadIndexReply, ReadIndexRequest, read_index_reply};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Core {
     /// On the leader: the index that a linearizable read must have applied.
@@ -44,14 +47,34 @@ impl Core {
         if leader == self.identity.node_id.0 {
             return self.read_index().await;
         }
-        let address = self.address(leader);
-        let asked = ReadIndexRequest { from: self.identity.node_id.0 };
-        let call = async {
-            let mut client = self.dialer.client(leader, &address, Purpose::Proposal)?;
-            client.read_index(asked).await
+        self.while_leads(leader, limit, self.read_index_of(leader)).await?
+    }
+
+    /// Waits until another voter leads, and returns it. The voters are asked, because a new leader cannot announce itself to
+    /// a member whose cluster port is closed.
+    pub(crate) async fn successor(&self) -> u64 {
+        let wait_until_leads = |voter: u64| async move {
+            while self.read_index_of(voter).await.is_err() {
+                tokio::time::sleep(SUCCESSOR_POLL_INTERVAL).await;
+            }
+            voter
         };
-        let reply = self.while_leads(leader, limit, call).await?;
-        match reply.map_err(|status| status.message().to_owned())?.into_inner().outcome {
+        let membership = self.engine_metrics().membership_config;
+        let others = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
+        let mut polls: FuturesUnordered<_> = others.map(wait_until_leads).collect();
+        match polls.next().await {
+            Some(voter) => voter,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Gets the read index from another member, which succeeds only if that member leads a quorum.
+    async fn read_index_of(&self, member: u64) -> Result<u64, String> {
+        let call = async {
+            let mut client = self.dialer.client(member, &self.address(member), Purpose::Proposal)?;
+            client.read_index(ReadIndexRequest { from: self.identity.node_id.0 }).await
+        };
+        match call.await.map_err(|status| status.message().to_owned())?.into_inner().outcome {
             Some(read_index_reply::Outcome::Index(index)) => Ok(index),
             Some(read_index_reply::Outcome::Refused(why)) => Err(why),
             None => Err("the leader's response is empty".into()),

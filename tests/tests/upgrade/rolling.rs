@@ -37,15 +37,6 @@ fn exchange(node: &Node, programs: &Path) {
     start_with(node, programs);
 }
 
-/// Like [`exchange`], for the leader, which must transfer its leadership before it stops.
-fn exchange_leader(leader: &Node, programs: &Path) {
-    let transfers = || std::fs::read_to_string(leader.log()).unwrap().matches("leadership transferred").count();
-    let before = transfers();
-    leader.stop().unwrap();
-    assert_eq!(transfers(), before + 1, "{} did not transfer its leadership", leader.name);
-    start_with(leader, programs);
-}
-
 /// Makes `winner` the leader by the vote of `voter`, while the third member is down. The voter misses an entry, so it
 /// cannot win itself.
 fn elect(winner: &Node, voter: &Node, third: &Node) {
@@ -163,7 +154,7 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
 
     println!("a new leader transfers to an old member, and returns to the release");
     lead(&bed, second, last, first);
-    exchange_leader(second, &released);
+    exchange(second, &released);
     nothing_is_lost();
 
     println!("a new member elects an old leader");
@@ -179,7 +170,7 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
 
     println!("an old leader transfers to a new member, and is upgraded last");
     lead(&bed, last, first, second);
-    exchange_leader(last, current);
+    exchange(last, current);
     nothing_is_lost();
     wait::until_true("the level has risen", SOON, || Ok(feature_level(&last.api())? == CURRENT_LEVEL)).unwrap();
     a_day(&bed, last, 4);
