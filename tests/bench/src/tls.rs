@@ -26,9 +26,11 @@ impl Client {
     /// # Errors
     /// If no certificate can be created.
     pub fn new() -> Result<Self> {
-        let pair = rcgen::generate_simple_self_signed(["bench".to_owned()]).context("make a certificate")?;
-        let certificate = pair.cert.der().clone();
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.signing_key.serialize_der()));
+        // The kind of key that `basalt` generates. The library's default is slower to verify.
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("make a key")?;
+        let parameters = rcgen::CertificateParams::new(["bench".to_owned()])?;
+        let certificate = parameters.self_signed(&pair).context("make a certificate")?.der().clone();
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.serialize_der()));
         let provider = basalt_tls::provider();
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
