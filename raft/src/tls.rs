@@ -27,7 +27,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
         .build()
         .map_err(|e| bad("the cluster's CA")(&e))?;
     let (chain, key) = own(identity)?;
-    let mut config = ServerConfig::builder_with_provider(basalt_tls::provider())
+    let mut config = ServerConfig::builder_with_provider(basalt_tls::server_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| bad("TLS 1.3")(&e))?
         .with_client_cert_verifier(Arc::new(LoggingVerifier(inner)))

@@ -82,7 +82,7 @@ impl ClientCertVerifier for AnyClient {
 /// The PEM texts cannot be parsed, or the key does not belong to the certificate.
 pub fn public(certificate_pem: &str, key_pem: &str) -> Result<Arc<ServerConfig>, Error> {
     let (chain, key) = parse(certificate_pem, key_pem)?;
-    let provider = basalt_tls::provider();
+    let provider = basalt_tls::server_provider();
     let verifier = Arc::new(AnyClient { algorithms: provider.signature_verification_algorithms });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
@@ -114,7 +114,7 @@ impl ResolvesServerCert for WebCertificates {
 /// # Errors
 /// The PEM texts cannot be parsed, or the key does not belong to the certificate.
 pub fn web(certificate_pem: &str, key_pem: &str, challenge: Option<(&str, &str)>) -> Result<Arc<ServerConfig>, Error> {
-    let provider = basalt_tls::provider();
+    let provider = basalt_tls::server_provider();
     let (chain, key) = parse(certificate_pem, key_pem)?;
     let served = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
     let challenge = challenge.map(|(certificate, key)| {

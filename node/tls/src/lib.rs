@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
+use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{self, kx_group};
 
-/// Returns the provider to pass to the builders of rustls.
+/// Returns the provider for clients and for verifying certificates.
 #[expect(deprecated, reason = "see the crate documentation")]
 pub fn provider() -> Arc<CryptoProvider> {
     // A client sends a key for its first group. rustls puts P-384 there, which makes a handshake several times as slow.
@@ -17,13 +18,25 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
+/// Returns the provider for servers. It has no P-384 key exchange: if it had, rustls would demand that of every client that
+/// supports it, at the cost of another round trip. TLS 1.3 requires all clients to support P-256.
+pub fn server_provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
+}
+
 #[cfg(test)]
 mod tests {
-    use rustls::NamedGroup;
+    use super::*;
+
+    fn groups(provider: &CryptoProvider) -> Vec<NamedGroup> {
+        provider.kx_groups.iter().map(|group| group.name()).collect()
+    }
 
     #[test]
-    fn the_fastest_key_exchange_is_preferred() {
-        let groups: Vec<NamedGroup> = super::provider().kx_groups.iter().map(|group| group.name()).collect();
-        assert_eq!(groups, [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1]);
+    fn only_clients_offer_the_slow_key_exchange_and_they_offer_it_last() {
+        assert_eq!(groups(&provider()), [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1]);
+        assert_eq!(groups(&server_provider()), [NamedGroup::X25519, NamedGroup::secp256r1]);
     }
 }

@@ -79,7 +79,7 @@ pub async fn accept(stream: UnixStream, keys: &Keys) -> io::Result<TlsStream<Uni
 fn tls_config(keys: &Keys) -> Result<ServerConfig, BoxError> {
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate(&keys.agent)?)?;
-    let provider = basalt_tls::provider();
+    let provider = basalt_tls::server_provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(trusted.into(), Arc::clone(&provider)).build()?;
     let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
