@@ -182,7 +182,11 @@ impl LxcDriver {
             if group.frozen() {
                 // On version 1 a frozen process cannot die. The group may already be gone if the guest was frozen only
                 // briefly.
-                ignore_missing(group.freeze(false).await).map_err(step(id, "thaw"))?;
+                match ignore_missing(group.freeze(false).await) {
+                    // The kernel returns this if the group is removed while its file is open.
+                    Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
+                    result => result.map_err(step(id, "thaw"))?,
+                }
             }
             stop::wait_for_init(init).await.map_err(step(id, "kill"))?;
         }
