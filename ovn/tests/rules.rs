@@ -2,7 +2,6 @@
 //! from the rows, and ovn-trace shows what happens to packets.
 #![allow(clippy::disallowed_methods, reason = "starts its own servers and tools")]
 #![allow(clippy::unwrap_used)]
-#![allow(clippy::too_many_lines, reason = "a table of packets")]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ use basalt_model::Fingerprint;
 pub struct PeerCertificate(pub Fingerprint);
 
 /// Generated from `proto/raft.proto`.
-#[allow(unreachable_pub, missing_debug_implementations, unused_qualifications, clippy::all, clippy::too_many_lines)]
+#[allow(unreachable_pub, missing_debug_implementations, unused_qualifications, clippy::all)]
 pub(crate) mod proto {
     tonic::include_proto!("basalt.raft.v1");
 }

@@ -82,7 +82,6 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
 ///
 /// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
 /// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
-#[expect(clippy::too_many_arguments, reason = "the arguments are unrelated")]
 pub async fn bring(
     ctx: &Context,
     source: &Source,

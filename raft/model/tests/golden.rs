@@ -5,7 +5,6 @@
 //! unless nothing was released yet.
 
 #![allow(clippy::unwrap_used)]
-#![allow(clippy::too_many_lines, reason = "lists of every command")]
 
 mod samples;
 mod variants;

@@ -55,7 +55,6 @@ impl World {
     }
 
     /// An instance on a member, running or not.
-    #[expect(clippy::too_many_arguments, reason = "all in which the instances of these tests differ")]
     pub(crate) fn add(&mut self, name: &str, node: u64, runs: bool, config: Value, devices: Value) -> InstanceId {
         let id = InstanceId(uuid::Uuid::from_u128(self.0.instances.len() as u128 + 1));
         let mut instance = Instance { id, ..testing::instance(name) };

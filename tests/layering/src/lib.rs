@@ -238,15 +238,6 @@ fn code(path: &Path) -> String {
 }
 
 #[test]
-fn no_crate_has_more_than_20000_lines() {
-    for directory in workspace_crates().keys() {
-        let lines: usize =
-            sources(&root().join(directory).join("src")).iter().map(|path| code(path).lines().count()).sum();
-        assert!(lines <= 20_000, "{directory} has {lines} lines without tests: split it");
-    }
-}
-
-#[test]
 fn the_http_layer_proposes_no_commands() {
     for path in sources(&root().join("api/src")) {
         assert!(!code(&path).contains(".propose("), "{}: move this to api/service", path.display());

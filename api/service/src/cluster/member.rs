@@ -172,7 +172,6 @@ pub async fn patch(call: Call, name: String, body: wire::MemberPut) -> Outcome {
     update(&call, &member, body, groups, config, false).await
 }
 
-#[expect(clippy::too_many_arguments, reason = "the fields that differ between PUT and PATCH, and a flag for PUT")]
 async fn update(
     call: &Call,
     member: &Member,

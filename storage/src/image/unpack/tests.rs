@@ -30,7 +30,6 @@ impl Raw {
         self.0.extend_from_slice(header.as_bytes());
     }
 
-    #[allow(clippy::too_many_arguments, reason = "the fields of a member")]
     fn add(&mut self, path: &[u8], kind: u8, link: &[u8], mode: u32, content: &[u8]) -> &mut Self {
         self.header(path, kind, link, (mode, content.len() as u64));
         self.0.extend_from_slice(content);
