@@ -401,7 +401,8 @@ pub struct GuestStatus {
     /// Host pid of the guest's init while it runs.
     pub pid: Option<u32>,
     pub started_at: Option<Timestamp>,
-    /// Whether the last start was in the host's current boot. If not, a stopped guest ended with the host.
+    /// Whether a start is recorded for the host's current boot. If not, a stopped guest ended with the host: a power
+    /// failure can also lose the record.
     pub same_boot: bool,
     /// Why the engine failed, if that ended the last run, or why it paused the guest without being asked, or that the system
     /// of a running guest has crashed.

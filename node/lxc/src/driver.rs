@@ -123,7 +123,7 @@ impl LxcDriver {
 
     async fn status(&self, stamp: &Stamp, wait: bool) -> Result<GuestStatus, Error> {
         let seen = self.discover(stamp, wait).await?;
-        let same_boot = seen.last.as_ref().is_none_or(|last| last.boot == self.boot);
+        let same_boot = seen.last.as_ref().is_some_and(|last| last.boot == self.boot);
         let is_running = seen.is_running();
         let state = match () {
             () if !is_running => State::Stopped,

@@ -45,7 +45,7 @@ use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
     Migratable, Probe, State, Stateful, Usage,
 };
-use basalt_model::instance::{Engine, StopMode};
+use basalt_model::instance::{Engine, StopMode, UNRESPONSIVE};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
 use basalt_vm::{Options, console};
@@ -213,7 +213,8 @@ impl QemuDriver {
             None => (State::Stopped, None),
             Some(process) => self.state(stamp.id, process).await,
         };
-        let lacks_device = state != State::Stopped && self.lacks_device(stamp.id).await;
+        let responds = state != State::Stopped && problem != Some(UNRESPONSIVE);
+        let lacks_device = responds && self.lacks_device(stamp.id).await;
         let last = seen.last.as_ref();
         let failure = match last {
             Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?,
@@ -228,18 +229,20 @@ impl QemuDriver {
             generation: if lacks_device { Generation::default() } else { stamp.generation },
             pid: seen.process.filter(|_| state != State::Stopped).map(|process| process.pid),
             started_at: last.map(|last| last.at),
-            same_boot: last.is_none_or(|last| last.boot == self.boot),
+            same_boot: last.is_some_and(|last| last.boot == self.boot),
             failure,
         })
     }
 
-    /// The state, and the problem if QEMU has paused the VM by itself.
+    /// The state, and the problem if QEMU has paused the VM by itself, or hangs.
     async fn state(&self, id: InstanceId, process: Process) -> (State, Option<&'static str>) {
         let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
         match asked.await {
             Ok(status) if status.status == RunState::Running => (State::Running, None),
             Ok(status) => (State::Frozen, status.status.problem()),
             Err(_) if !process.alive() => (State::Stopped, None),
+            // QEMU serves one connection at a time, which an operation may hold for long.
+            Err(QmpError::Timeout { .. }) if !self.locks.is_locked(id) => (State::Running, Some(UNRESPONSIVE)),
             Err(error) => {
                 tracing::warn!(instance = %id, error = chain(&error), "cannot query QEMU for the state of its guest");
                 (State::Running, None)

@@ -39,7 +39,7 @@ pub use command::{
     Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming,
     scripted::{Answer, ScriptedRunner},
 };
-pub use fs::ignore_missing;
+pub use fs::{ignore_missing, replace_file};
 pub use gate::{Gate, Guard};
 pub use idle_cache::IdleCache;
 pub use keyed_locks::KeyedLocks;

@@ -24,7 +24,7 @@ use basalt_runtime::Backoff;
 use basalt_step::StepError;
 
 use super::boot::Down;
-use super::plan::{Actual, Desired, HostStep, ended_before_boot, plan, ran, settled};
+use super::plan::{Actual, Desired, HostStep, plan, ran, settled};
 use super::{desired, observe};
 use crate::{Agent, Context};
 
@@ -106,7 +106,8 @@ pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
 
 /// Whether the guest was paused when it ended with the host.
 fn was_paused(wanted: &Desired, actual: &Actual) -> bool {
-    ran(wanted) && wanted.run.intent == Intent::Frozen && actual.guest.as_ref().is_none_or(ended_before_boot)
+    let ended_with_host = |guest: &GuestStatus| guest.state == State::Stopped && !guest.same_boot;
+    ran(wanted) && wanted.run.intent == Intent::Frozen && actual.guest.as_ref().is_none_or(ended_with_host)
 }
 
 /// Whether the instance could run, but does not, and has not since the host has booted. One that ran was stopped later.

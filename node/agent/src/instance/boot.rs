@@ -52,9 +52,7 @@ impl HostBoot {
     }
 
     fn write(&self, found: &Found) -> io::Result<()> {
-        let next = self.file.with_extension("next");
-        std::fs::write(&next, serde_json::to_vec(found)?)?;
-        std::fs::rename(next, &self.file)
+        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(found)?)
     }
 }
 

@@ -5,7 +5,7 @@
 //! again continues from both, and so counts what was sent while it was down, too.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -89,11 +89,7 @@ impl Counts {
     }
 
     fn save(&self, file: &Path) -> io::Result<()> {
-        let next = file.with_extension("next");
-        let mut written = std::fs::File::create(&next)?;
-        written.write_all(&serde_json::to_vec(self)?)?;
-        written.sync_all()?;
-        std::fs::rename(next, file)
+        basalt_runtime::replace_file(file, &serde_json::to_vec(self)?)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   runtime.json   Stamp: epoch and generation    replaced and synced by prepare: must survive a host crash, as it fences
-//!   run.json       Run: the last start             not synced: after a host crash nothing runs anyway
+//!   run.json       Run: the last start             not synced: a guest without it has not run since the host booted
 //!   starting.json  Run: a start in progress        exists from before the engine starts until run.json has the result
 //!   reboot.json    Run: a copy of one of these, left by a guest that reboots itself; becomes starting.json when it is read,
 //!                  so that the end of an earlier start cannot delete it
@@ -11,12 +11,11 @@
 //! file is renamed over an old one: ext4 would answer that by flushing the data to disk, which costs a start more than
 //! everything else here.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{ignore_missing, replace_file};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -92,7 +91,7 @@ impl Directory {
     }
 
     pub fn write_stamp(&self, stamp: &Stamp) -> io::Result<()> {
-        replace(&self.file("runtime.json"), &serde_json::to_vec_pretty(stamp)?, Sync::Yes)
+        replace_file(&self.file("runtime.json"), &serde_json::to_vec_pretty(stamp)?)
     }
 
     /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
@@ -149,8 +148,8 @@ impl Directory {
         let path = self.file(name);
         match std::fs::read(&path) {
             Ok(old) if old == text.as_bytes() => Ok(()),
-            Ok(_) => replace(&path, text.as_bytes(), Sync::No),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => replace(&path, text.as_bytes(), Sync::No),
+            Ok(_) => replace_without_sync(&path, text.as_bytes()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => replace_without_sync(&path, text.as_bytes()),
             Err(error) => Err(error),
         }
     }
@@ -187,25 +186,10 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Sync {
-    Yes,
-    No,
-}
-
-fn replace(path: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
+fn replace_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let next = path.with_extension("next");
-    let mut file = File::create(&next)?;
-    file.write_all(bytes)?;
-    if sync == Sync::Yes {
-        file.sync_all()?;
-    }
-    std::fs::rename(&next, path)?;
-    if sync == Sync::Yes {
-        let directory = path.parent().unwrap_or(Path::new("/"));
-        File::open(directory)?.sync_all()?;
-    }
-    Ok(())
+    std::fs::write(&next, bytes)?;
+    std::fs::rename(&next, path)
 }
 
 #[cfg(test)]

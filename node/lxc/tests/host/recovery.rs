@@ -33,6 +33,11 @@ async fn an_interrupted_start_is_recovered() {
     std::fs::write(run_file(&bed, &guest), &cut).unwrap();
     let found = testing::status(&bed.driver(), guest.id).await;
     assert_eq!((found.state, found.start), (State::Stopped, 0));
+    // A power failure leaves the record empty or missing. The guest must not seem to have shut itself down.
+    std::fs::write(run_file(&bed, &guest), "").unwrap();
+    assert!(!testing::status(&bed.driver(), guest.id).await.same_boot);
+    std::fs::remove_file(run_file(&bed, &guest)).unwrap();
+    assert!(!testing::status(&bed.driver(), guest.id).await.same_boot);
     driver.destroy(guest.id).await.unwrap();
 }
 

@@ -93,7 +93,7 @@ impl MicroDriver {
             None => (State::Stopped, None),
             Some(process) => self.state(id, process).await,
         };
-        let same_boot = last.as_ref().is_none_or(|last| last.boot == self.boot);
+        let same_boot = last.as_ref().is_some_and(|last| last.boot == self.boot);
         if let Some(last) = last.as_ref().filter(|_| same_boot && state == State::Stopped) {
             if let Some(shell) = last.monitor {
                 shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;

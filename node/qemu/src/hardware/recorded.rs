@@ -4,8 +4,7 @@
 //! The record is a file beside the variables of the firmware. So it goes wherever the disk goes: with moves, copies, standby
 //! copies and backups, and back with a snapshot.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use basalt_driver::Vm;
@@ -82,12 +81,7 @@ impl Recorded {
         if std::fs::read(&path).is_ok_and(|found| found == text) {
             return Ok(());
         }
-        // Under a temporary name first: the file is complete, or as it was.
-        let next = path.with_extension("next");
-        let mut file = File::create(&next)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        std::fs::rename(next, path)
+        basalt_runtime::replace_file(&path, &text)
     }
 }
 

@@ -181,6 +181,18 @@ fn a_guest_that_ends_by_itself_stays_down_unless_autorestart() {
 }
 
 #[test]
+fn an_unresponsive_engine_is_reported_until_it_responds() {
+    let reason = Some(basalt_model::instance::UNRESPONSIVE.to_owned());
+    let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
+    let hangs = host(Some(GuestStatus { failure: reason.clone(), ..guest(State::Running, 1) }));
+    let report = |reason| [Step::from(Message::Report { phase: Phase::Running, made: true, reason })];
+    assert_eq!(plan(&desired, &hangs), report(reason.clone()));
+    desired.report.as_mut().unwrap().reason = reason;
+    assert_eq!(plan(&desired, &hangs), []);
+    assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report(None));
+}
+
+#[test]
 fn a_host_that_booted_restores_the_last_state() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let mut before = guest(State::Stopped, 1);
@@ -193,6 +205,13 @@ fn a_host_that_booted_restores_the_last_state() {
     assert_eq!(plan(&stopped, &actual), []);
     stopped.autostart = Some(true);
     assert!(plan(&stopped, &actual).contains(&START));
+}
+
+#[test]
+fn an_ephemeral_guest_whose_record_was_lost_starts_again() {
+    let desired = Desired { ephemeral: true, ..reported(wanted(Intent::Running, 1, 1), Phase::Running, 1) };
+    let actual = host(Some(GuestStatus { same_boot: false, ..guest(State::Stopped, 0) }));
+    assert!(plan(&desired, &actual).contains(&START));
 }
 
 #[test]
