@@ -16,16 +16,19 @@
 //! Templates come with images, which are not trusted. A template sees only the instance's own configuration, its steps
 //! and output size are limited, and its output is written with the rights of the guest's own root user.
 
+mod pongo;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use basalt_driver::{Guest, GuestSpec};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::{Command, InstanceId, StateView, cloud_init, keys};
 use basalt_port::PortError;
-use basalt_port::files::{FileError, Files, OpenOptions, Tree};
+use basalt_port::files::{FileError, Files, OpenFile, OpenOptions, Tree};
 use basalt_port::parts::{ImageParts, MAX_TEMPLATE};
 use basalt_types::image_metadata::ImageTemplate;
 use bytes::Bytes;
@@ -87,7 +90,13 @@ pub(super) async fn render(
         let subject = Subject { view, instance, template, path, trigger };
         let made = subject.rendered(&source).map_err(failed)?;
         match instance.spec.kind {
-            Kind::Container => write(&files, guest, Path::new(path), made).await.map_err(failed)?,
+            Kind::Container => {
+                let file = write(&files, guest, Path::new(path), made).await.map_err(failed)?;
+                // Only the files of `start` are rendered again after a power failure.
+                if *trigger != "start" || template.create_only {
+                    file.sync().await.map_err(|error| failed(error.to_string()))?;
+                }
+            }
             Kind::VirtualMachine => drop(offered.insert(template.template.clone(), made)),
         }
     }
@@ -158,7 +167,9 @@ impl Subject<'_> {
             ephemeral => instance.spec.ephemeral.to_string(),
             privileged => keys::instance::SECURITY_PRIVILEGED.of(&config).to_string(),
         };
+        let source = pongo::translate(source);
         let mut environment = Environment::new();
+        pongo::configure(&mut environment);
         environment.set_fuel(Some(FUEL));
         let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(|error| chain(&error))?;
         environment.set_syntax(syntax);
@@ -178,7 +189,7 @@ impl Subject<'_> {
             devices => devices,
             properties => self.template.properties.clone(),
         };
-        let template = environment.template_from_str(source).map_err(|error| chain(&error))?;
+        let template = environment.template_from_str(&source).map_err(|error| chain(&error))?;
         let mut made = Bounded(Vec::new());
         template.render_captured_to(context, &mut made).map_err(|error| chain(&error))?;
         Ok(made.0)
@@ -215,7 +226,7 @@ async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, Str
     }
 }
 
-async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) -> Result<(), String> {
+async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) -> Result<Arc<dyn OpenFile>, String> {
     let parents: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_owned).collect();
     for directory in parents.iter().rev().filter(|f| *f != Path::new("/")) {
         match files.mkdir(guest, directory, 0o755).await {
@@ -225,7 +236,8 @@ async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) ->
     }
     let how = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
     let file = files.open(guest, path, how).await.map_err(|error| error.to_string())?;
-    file.write_at(0, Bytes::from(content)).await.map_err(|error| error.to_string())
+    file.write_at(0, Bytes::from(content)).await.map_err(|error| error.to_string())?;
+    Ok(file)
 }
 
 /// Notes in the volume's directory that [`render`] needs in addition to the API's own port.
