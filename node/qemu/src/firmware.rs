@@ -1,6 +1,7 @@
 //! Firmware of guests: the code, which all share, and the variables, of which each guest has a copy.
 
-use std::fs::File;
+mod certificates;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -91,11 +92,11 @@ impl Firmware {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
         let path = state.join(name);
         if new || !path.exists() {
-            // Copied under a temporary name: the file is complete, or as it was.
-            let next = state.join(format!("{name}.next"));
-            std::fs::copy(self.variables, &next)?;
-            File::open(&next)?.sync_all()?;
-            std::fs::rename(next, &path)?;
+            let mut variables = std::fs::read(self.variables)?;
+            if self.secure {
+                certificates::enroll(&mut variables)?;
+            }
+            basalt_runtime::replace_file(&path, &variables)?;
         }
         Ok(path)
     }
