@@ -31,6 +31,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
     }
     let Some(report) = instance.current_report() else { return Status::Stopped };
     match report.phase {
+        Phase::Running if report.reason.as_deref() == Some(basalt_model::instance::UNRESPONSIVE) => Status::Error,
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,

@@ -271,6 +271,14 @@ async fn a_vm_from_start_to_end() {
     let secrets = bed.directory.path().join("volume/tpm/tpm2-00.permall");
     assert!(secrets.exists());
 
+    // QEMU hangs, and recovers.
+    let pid = status(&driver, id).await.pid.unwrap().to_string();
+    run("kill", &["-STOP", &pid]).await;
+    let failure = status(&driver, id).await.failure;
+    run("kill", &["-CONT", &pid]).await;
+    assert_eq!(failure.as_deref(), Some(basalt_model::instance::UNRESPONSIVE));
+    assert_eq!(status(&driver, id).await.failure, None);
+
     // QEMU is killed, and the driver sends an event.
     guest.nics.push(nic(2));
     add_disk(&bed, &mut guest, "d.img", DiskBus::Usb);

@@ -19,6 +19,7 @@ mod memory;
 mod placed;
 mod refresh;
 mod report;
+mod retained;
 mod screen;
 mod table;
 
@@ -33,7 +34,8 @@ pub use live::{Live, LiveStage};
 pub use memory::Memory;
 pub use placed::{Cause, Placed};
 pub use refresh::Refresh;
-pub use report::{Phase, Report};
+pub use report::{Phase, Report, UNRESPONSIVE};
+pub use retained::Retained;
 pub use screen::ScreenProtocol;
 pub use table::{InstanceMut, Instances};
 
@@ -340,6 +342,9 @@ pub struct PendingWork {
     /// Level 10: why the leader chose the destination of the move in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chosen: Option<String>,
+    /// Level 11: what the running guest counts for in quotas, after its limits were lowered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retained: Option<Retained>,
 }
 
 impl PendingWork {

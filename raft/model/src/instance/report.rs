@@ -4,6 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, Generation, Timestamp};
 
+/// The [`Report::reason`] of a running VM whose QEMU hangs.
+pub const UNRESPONSIVE: &str =
+    "QEMU does not respond, so the VM may be stalled: check the member's storage, or stop it with --force";
+
 /// State of the guest, as reported by its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {

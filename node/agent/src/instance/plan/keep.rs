@@ -9,7 +9,7 @@
 
 use basalt_driver::guest::CRASHED;
 use basalt_driver::{GuestStatus, State};
-use basalt_model::instance::{Intent, Phase, Report};
+use basalt_model::instance::{Intent, Phase, Report, UNRESPONSIVE};
 
 use super::{Actual, Desired, HostStep, Message, Step, report, start, stopped};
 
@@ -24,9 +24,10 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
         }
         (Phase::Failed, State::Stopped) => return Vec::new(),
         (Phase::Running, State::Running) => {
-            let crash = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
-            if crash.is_some() != held.reason.as_ref().is_some_and(|reason| reason.starts_with(CRASHED)) {
-                steps.push(Message::Report { phase: Phase::Running, made: true, reason: crash }.into());
+            let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
+            let is_reported = |reason: &str| reason.starts_with(CRASHED) || reason == UNRESPONSIVE;
+            if failure.is_some() != held.reason.as_deref().is_some_and(is_reported) {
+                steps.push(Message::Report { phase: Phase::Running, made: true, reason: failure }.into());
             }
         }
         (Phase::Frozen, State::Frozen) => {}
