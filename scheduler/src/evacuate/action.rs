@@ -1,7 +1,7 @@
 //! Decides what an evacuation does to an instance, for the evacuation itself and for its forecast.
 
 use basalt_model::evacuation::Mode;
-use basalt_model::instance::Instance;
+use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, NodeId, keys};
 
@@ -45,9 +45,27 @@ pub(super) fn action<T>(
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
         (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
         (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
+        _ if let Some(why) = paused(view, instance) => Action::Not(why),
         (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::Not, Action::Moves),
         (Mode::Own, _) => destination().map_or_else(|why| stays(false, Some(why)), Action::Moves),
     }
+}
+
+/// Explains why the instance must stay, if a move would discard the memory of a paused guest.
+fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
+    let is_paused = |candidate: &&Instance| {
+        if candidate.settled() {
+            candidate.phase() == Some(Phase::Frozen)
+        } else {
+            candidate.run.intent == Intent::Frozen
+        }
+    };
+    let paused = view.group_of(instance).instances.into_iter().find(is_paused)?;
+    Some(if paused.id == instance.id {
+        "it is paused, and a move would discard its memory: resume or stop it first".to_owned()
+    } else {
+        format!("it shares a storage volume with instance {}, which is paused: resume or stop that first", paused.name)
+    })
 }
 
 /// Returns what the instance needs of another member.
@@ -83,8 +101,11 @@ pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
     instance.can_move_live() && !view.group_of(instance).is_shared()
 }
 
-/// Says why the storage volumes of an instance keep it from returning to `origin`.
+/// Says why an instance cannot return to `origin`.
 pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
+    if let Some(why) = paused(view, instance) {
+        return Some(why);
+    }
     let group = view.group_of(instance);
     if !group.is_shared() {
         return view.cannot_move(instance, &view.volumes_of(instance), Some(origin));

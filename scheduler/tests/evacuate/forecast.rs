@@ -138,7 +138,7 @@ fn a_forecast_says_that_vms_may_have_to_restart() {
 }
 
 #[test]
-fn a_forecast_says_that_what_is_paused_will_run() {
+fn paused_guests_are_skipped_and_named() {
     let mut world = World::new();
     let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
     for (name, devices) in [("free", no()), ("bound", directory)] {
@@ -149,18 +149,17 @@ fn a_forecast_says_that_what_is_paused_will_run() {
     assert_eq!(reported.len(), 2);
     for reported in reported {
         assert!(
-            reported.guest == Guest::Stops && reported.why.as_ref().is_some_and(|why| why.contains("paused")),
+            reported.to.is_none() && reported.why.as_ref().is_some_and(|why| why.contains("paused")),
             "{reported:?}"
         );
     }
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let (owner, runs) = world.at("free");
-    assert!(owner != 1 && runs, "it is on {owner}, running: {runs}");
-    assert_eq!(world.at("bound"), (1, false));
-    world.order(1, Task::Restore);
-    world.work();
-    assert_eq!(["free", "bound"].map(|name| world.at(name)), [(1, true); 2]);
+    for name in ["free", "bound"] {
+        assert_eq!(world.at(name).0, 1);
+        assert_eq!(world.get(name).phase(), Some(basalt_model::instance::Phase::Frozen));
+        assert!(world.failed(name).unwrap().contains("resume or stop it first"));
+    }
 }
 
 #[test]

@@ -77,27 +77,39 @@ fn what_is_still_copied_from_a_restored_member_stays_there() {
     assert_eq!((world.get("a").placement.owner(), &world.get("a").pending.evacuation), (owner, &None));
 }
 
-/// They are stopped and moved, or run on, and their member goes offline at different moments of that.
+#[test]
+fn a_paused_guest_is_not_restarted_for_its_return() {
+    let mut world = World::new();
+    let id = world.add("paused", 1, true, no(), no());
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    world.pause(id);
+    let owner = world.at("paused").0;
+    world.order(1, Task::Restore);
+    world.work();
+    assert_eq!(world.at("paused").0, owner);
+    assert!(world.failed("paused").unwrap().contains("it is paused"));
+}
+
+/// Their member goes offline at different moments of the move.
 #[test]
 fn a_restore_ends_without_what_is_on_an_offline_member() {
     for steps in 0..4 {
         let mut world = World::new();
-        for (name, runs) in [("runs", true), ("paused", true), ("rests", false)] {
+        for (name, runs) in [("runs", true), ("rests", false)] {
             world.add(name, 1, runs, no(), no());
         }
         for node in [3, 1] {
             world.order(node, Task::Evacuate(Mode::Own));
             world.work();
         }
-        let paused = world.get("paused").id;
-        world.pause(paused);
         world.order(1, Task::Restore);
         for _ in 0..steps {
             world.plan();
         }
         world.set_health(2, Health::Offline { since: Timestamp(world.1) });
         world.work();
-        for name in ["runs", "paused", "rests"] {
+        for name in ["runs", "rests"] {
             assert_eq!(world.at(name).0, 2, "{name} after {steps} steps");
             assert_eq!(world.failed(name), Some("it is on node2, which is offline"), "{name} after {steps} steps");
         }
@@ -105,7 +117,7 @@ fn a_restore_ends_without_what_is_on_an_offline_member() {
         world.owners();
         world.order(1, Task::Restore);
         world.work();
-        assert_eq!(["runs", "paused", "rests"].map(|name| world.at(name)), [(1, true), (1, true), (1, false)]);
+        assert_eq!(["runs", "rests"].map(|name| world.at(name)), [(1, true), (1, false)]);
     }
 }
 
