@@ -40,7 +40,7 @@ fn configuration() -> wire::Configuration {
                 defaultdesc: key.default.into(),
                 liveupdate: if key.live { "yes" } else { "no" }.into(),
                 scope: if key.local { "local" } else { "global" }.into(),
-                condition: key.kind().map(|kind| kind.as_str().replace('-', " ")).unwrap_or_default(),
+                condition: key.kind.map(|kind| kind.as_str().replace('-', " ")).unwrap_or_default(),
             };
             let one = [(key.name.to_owned(), shown)].into_iter().collect();
             groups.entry(group(object.name, key).to_owned()).or_default().keys.push(one);
@@ -74,12 +74,12 @@ mod tests {
         );
         for Object { title, how, keys, .. } in OBJECTS {
             // Only the keys of instances differ by their type.
-            let by_kind = keys.iter().any(|key| key.kind().is_some());
+            let by_kind = keys.iter().any(|key| key.kind.is_some());
             let (head, line) = if by_kind { (" For |", "---|") } else { ("", "") };
             write!(page, "\n## {title}\n\n{how}\n\n| Key |{head} Takes | Default | Live | What it does |\n").unwrap();
             writeln!(page, "|---|{line}---|---|---|---|").unwrap();
             for key in *keys {
-                let kind = key.kind().map_or("all", Kind::plural);
+                let kind = key.kind.map_or("all", Kind::plural);
                 let kind = if by_kind { format!(" {kind} |") } else { String::new() };
                 let live = if key.live { "yes" } else { "no" };
                 let default = if key.default.is_empty() { "none" } else { key.default };

@@ -108,6 +108,7 @@ pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool)
 pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
     plain_text("config", config)?;
     keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
+    keys::check_units(table, config).map_err(|wrong| Error::keys("config", &wrong))?;
     // Storage volumes have the same key.
     let key = &instance::BACKUPS_TARGET;
     match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
@@ -161,21 +162,33 @@ pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> R
         }
     }
     for (name, properties) in changed(&given, present) {
-        let good = !name.is_empty()
-            && name.len() <= 63
-            && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-        if !good {
-            let why = "is not a valid device name: use at most 63 letters, digits, dots, dashes and underscores";
-            return Err(Error::invalid("devices", format!("{name:?} {why}")));
-        }
+        check_device_name(state, name)?;
         plain_text(&format!("devices.{name}"), properties)?;
         unsupported::device(properties).map_err(|wrong| invalid_device(name, wrong))?;
         let checked = device::validate(properties, present.get(name), state.feature_level);
         checked.map_err(|wrong| invalid_device(name, wrong))?;
+        if keys::disk::TYPE.text(properties) == Some("disk") {
+            let new = present.get(name).map_or_else(|| properties.clone(), |present| new_values(properties, present));
+            keys::check_units(keys::disk::TABLE, &new)
+                .map_err(|wrong| Error::keys(&format!("devices.{name}"), &wrong))?;
+        }
     }
     let all = given.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
     own_places(all, &given, present)?;
     Ok(given)
+}
+
+fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte);
+    if !(1..=63).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        let why = "is not a valid device name: use at most 63 letters, digits and the characters - _ . / :";
+        return Err(Error::invalid("devices", format!("{name:?} {why}")));
+    }
+    // Members of the previous release use the name as a file name.
+    if name.contains(['/', ':']) && state.feature_level < basalt_model::level::LEVEL_11 {
+        return Err(Error::invalid("devices", format!("{name:?} contains / or :, so upgrade all members first")));
+    }
+    Ok(())
 }
 
 /// Checks that no device in `given` takes the interface name or the path of another one, except those that already have
@@ -297,6 +310,10 @@ mod tests {
         assert_eq!(devices(&ClusterState::default(), disk.clone(), &disk).unwrap(), disk, "it was there before");
         let odd = [("a/b".to_owned(), map(&[("type", "none")]))].into_iter().collect();
         assert!(devices(&ClusterState::default(), odd, &none).is_err());
+        let state = ClusterState { feature_level: basalt_model::level::LEVEL_11, ..ClusterState::default() };
+        let named = |name: &str| Devices::from([(name.to_owned(), map(&[("type", "none")]))]);
+        assert!(devices(&state, named("/dev/net/tun"), &none).is_ok());
+        assert!(devices(&state, named("a b"), &none).is_err());
     }
 
     #[test]

@@ -73,20 +73,19 @@ async fn what_is_stored_stays_until_it_is_changed() {
     client.patch("/1.0/instances/v1", json!({"config": {"limits.processes": ""}})).await.ok();
 }
 
-/// Programs for Incus may set them on both types.
 #[tokio::test]
-async fn keys_without_effect_come_with_a_warning() {
+async fn settings_that_would_not_take_effect_are_refused() {
     let world = World::of(1).await;
     let client = world.client();
-    for (name, kind) in BOTH {
-        let is_reported = |warning: &str| warning.contains("without effect on virtual machines: raw.idmap");
-        let made = client.post("/1.0/instances", wanted(name, kind, json!({"raw.idmap": "both 1000 1000"}))).await;
-        assert_eq!(is_reported(made.header("warning")), kind == "virtual-machine", "{made:?}");
-        client.done(made).await;
-        let url = format!("/1.0/instances/{name}");
-        let changed = client.patch(&url, json!({"config": {"raw.idmap": "uid 1000 1000"}})).await;
-        assert_eq!(is_reported(changed.header("warning")), kind == "virtual-machine", "{changed:?}");
-        let other = client.patch(&url, json!({"config": {"user.a": "1"}})).await;
-        assert!(!is_reported(other.header("warning")), "it was there before");
+    for (key, value, why) in [
+        ("raw.idmap", "both 1000 1000", "containers only"),
+        ("limits.memory", "512", "512MiB"),
+        ("volatile.uuid", "11111111-1111-4111-8111-111111111111", "managed by Basalt"),
+    ] {
+        let refused = client.post("/1.0/instances", wanted("v1", "virtual-machine", json!({key: value}))).await;
+        assert!(refused.error(400).contains(why), "{key}");
     }
+    assert!(client.patch("/1.0", json!({"config": {"audit.size": "512"}})).await.error(400).contains("512MiB"));
+    let root = json!({"devices": {"root": {"type": "disk", "path": "/", "pool": "default", "size": "10"}}});
+    assert!(client.patch("/1.0/profiles/default", root).await.error(400).contains("10GiB"));
 }

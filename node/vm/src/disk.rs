@@ -9,9 +9,10 @@ pub fn serial(device: &str) -> String {
     name(device, 14)
 }
 
-/// The name of a device. One with more than the `longest` number of characters is replaced by its hash.
+/// The name of a device. It is replaced by its hash if it has more than the `longest` number of characters, or any that
+/// QEMU refuses in an identifier.
 pub fn name(device: &str, longest: usize) -> String {
-    if device.len() <= longest {
+    if device.len() <= longest && !device.contains(['/', ':']) {
         return format!("incus_{device}");
     }
     let mut hash = URL_SAFE_NO_PAD.encode(Sha256::digest(device.as_bytes()));

@@ -36,6 +36,7 @@ pub mod pool;
 pub mod project;
 pub mod proxy;
 pub mod tpm;
+mod units;
 pub mod unix;
 pub mod uplink;
 pub mod usb;
@@ -46,11 +47,11 @@ pub mod zone_record;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use self::entry::Kinds;
 use check::Takes;
 pub use entry::Entry;
-pub use kinds::{check_kind, ignored};
+pub use kinds::check_kind;
 pub use nearest::hint;
+pub use units::check_units;
 
 type Config = BTreeMap<String, String>;
 
@@ -218,7 +219,7 @@ pub struct Object {
 
 /// Declares the keys of one kind of object. First come the fields of its [`Object`], then a line for each key:
 /// `NAME: Key<type> = "key", accepted values, "default", "help", live, local, since(level), checked_since(level),
-/// only(type of instance), mainly(type of instance);`
+/// only(type of instance);`
 macro_rules! table {
     ($object:literal, $title:literal, $how:literal;
      $($name:ident: $kind:ident $(<$of:ty>)? = $key:literal, $takes:expr, $default:literal, $help:literal

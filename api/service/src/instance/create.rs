@@ -171,6 +171,7 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         Some(profiles) => profiles.iter().map(ToString::to_string).collect(),
     };
     let mut config = spec::config(&call.view, body.config.clone())?;
+    volatile::check_patch(&Default::default(), &config)?;
     config.retain(|key, _| keys::instance::is_editable(key));
     if let Some(image) = image {
         for (key, value) in &image.properties {

@@ -123,7 +123,7 @@ pub(crate) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> 
     Some(Command::Instance(InstanceCommand::SetVolatile { id: present.id, epoch, set }))
 }
 
-/// Checks the configuration in a `PATCH`.
+/// Checks the configuration in a `PATCH`, or that of a new instance.
 ///
 /// # Errors
 /// Names a key that the client wants to change.

@@ -57,11 +57,8 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     if present.is_some_and(|present| present.spec.is_same_but_for_notes(spec)) {
         return Vec::new();
     }
-    let (config, devices) = replaced(present.map(|present| &present.spec));
-    let new = new_values(&spec.config, config);
-    let ignored = keys::ignored(&new, spec.kind).join(", ");
-    let ignored = (!ignored.is_empty()).then(|| format!("without effect on {}: {ignored}", spec.kind.plural()));
-    let mut all: Vec<String> = ignored.into_iter().collect();
+    let (_, devices) = replaced(present.map(|present| &present.spec));
+    let mut all = Vec::new();
     let own = root_disk::warning(state, Some(spec.kind), &spec.devices, devices);
     all.extend(own.or_else(|| present.is_none().then(|| root_disk::under_quota(state, project, spec)).flatten()));
     if present.is_none() && spec.kind == Kind::VirtualMachine {

@@ -139,8 +139,9 @@ impl Share<'_> {
     }
 
     fn interfaces(&self, directory: &Directory) -> Result<(), ShareError> {
+        let file_name = |interface: &NamedInterface| format!("{}.json", interface.device_name.replace('/', "%2F"));
         let wanted: BTreeMap<String, &NamedInterface> =
-            self.interfaces.iter().map(|interface| (format!("{}.json", interface.device_name), interface)).collect();
+            self.interfaces.iter().map(|interface| (file_name(interface), interface)).collect();
         directory.keep_only(&wanted.keys().map(String::as_str).collect())?;
         wanted.iter().try_for_each(|(name, interface)| directory.json(name, interface))
     }

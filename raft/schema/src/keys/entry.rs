@@ -15,8 +15,8 @@ pub struct Entry {
     pub live: bool,
     /// Whether the value may differ between members.
     pub local: bool,
-    /// Types of instances that the key is for.
-    pub kinds: Kinds,
+    /// The only type of instance that accepts the key.
+    pub kind: Option<Kind>,
     /// Feature level from which all members know the key.
     pub since: u32,
     /// Feature level from which values are checked.
@@ -25,7 +25,7 @@ pub struct Entry {
 
 impl Entry {
     pub(super) const fn new(name: &'static str, check: Check, default: &'static str, help: &'static str) -> Self {
-        Entry { name, check, default, help, live: false, local: false, kinds: Kinds::All, since: 0, checked_since: 0 }
+        Entry { name, check, default, help, live: false, local: false, kind: None, since: 0, checked_since: 0 }
     }
 
     pub(super) const fn live(self) -> Self {
@@ -34,6 +34,10 @@ impl Entry {
 
     pub(super) const fn local(self) -> Self {
         Entry { local: true, ..self }
+    }
+
+    pub(super) const fn only(self, kind: Kind) -> Self {
+        Entry { kind: Some(kind), ..self }
     }
 
     pub(super) const fn since(self, level: u32) -> Self {
@@ -69,34 +73,6 @@ impl Entry {
         match self.rest(name) {
             Some(rest) => !rest.is_empty() && !name.contains(char::is_control),
             None => self.name == name,
-        }
-    }
-}
-
-/// Types of instances that a key is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kinds {
-    All,
-    /// Instances of the other type refuse the key.
-    Only(Kind),
-    /// The key has no effect on the other type, which accepts it all the same: programs may set it on both.
-    Mainly(Kind),
-}
-
-impl Entry {
-    pub(super) const fn only(self, kind: Kind) -> Self {
-        Entry { kinds: Kinds::Only(kind), ..self }
-    }
-
-    pub(super) const fn mainly(self, kind: Kind) -> Self {
-        Entry { kinds: Kinds::Mainly(kind), ..self }
-    }
-
-    /// Returns the type of instance that the key has an effect on, if it is only one.
-    pub fn kind(&self) -> Option<Kind> {
-        match self.kinds {
-            Kinds::All => None,
-            Kinds::Only(kind) | Kinds::Mainly(kind) => Some(kind),
         }
     }
 }

@@ -92,29 +92,29 @@ table! {
     LIMITS_HUGEPAGES_64KB: OptionalKey<u64> = "limits.hugepages.64KB", SIZE, "unlimited",
         "Limit on the guest's memory in 64KB huge pages.", live, since(LEVEL_9), only(Container);
     LIMITS_KERNEL_AS: OptionalKey<String> = "limits.kernel.as", RLIMIT, "the host's",
-        "Per-process limit: address space in bytes.", mainly(Container);
+        "Per-process limit: address space in bytes.", only(Container);
     LIMITS_KERNEL_CORE: OptionalKey<String> = "limits.kernel.core", RLIMIT, "the host's",
-        "Per-process limit: core dump size in bytes.", mainly(Container);
+        "Per-process limit: core dump size in bytes.", only(Container);
     LIMITS_KERNEL_CPU: OptionalKey<String> = "limits.kernel.cpu", RLIMIT, "the host's",
-        "Per-process limit: seconds of CPU time.", mainly(Container);
+        "Per-process limit: seconds of CPU time.", only(Container);
     LIMITS_KERNEL_DATA: OptionalKey<String> = "limits.kernel.data", RLIMIT, "the host's",
-        "Per-process limit: data size in bytes.", mainly(Container);
+        "Per-process limit: data size in bytes.", only(Container);
     LIMITS_KERNEL_FSIZE: OptionalKey<String> = "limits.kernel.fsize", RLIMIT, "the host's",
-        "Per-process limit: file size in bytes.", mainly(Container);
+        "Per-process limit: file size in bytes.", only(Container);
     LIMITS_KERNEL_LOCKS: OptionalKey<String> = "limits.kernel.locks", RLIMIT, "the host's",
-        "Per-process limit: file locks.", mainly(Container);
+        "Per-process limit: file locks.", only(Container);
     LIMITS_KERNEL_MEMLOCK: OptionalKey<String> = "limits.kernel.memlock", RLIMIT, "the host's",
-        "Per-process limit: locked memory in bytes.", mainly(Container);
+        "Per-process limit: locked memory in bytes.", only(Container);
     LIMITS_KERNEL_NICE: OptionalKey<String> = "limits.kernel.nice", RLIMIT, "the host's",
-        "Per-process limit: priority ceiling (20 minus the nice value).", mainly(Container);
+        "Per-process limit: priority ceiling (20 minus the nice value).", only(Container);
     LIMITS_KERNEL_NOFILE: OptionalKey<String> = "limits.kernel.nofile", RLIMIT, "the host's",
-        "Per-process limit: open files.", mainly(Container);
+        "Per-process limit: open files.", only(Container);
     LIMITS_KERNEL_NPROC: OptionalKey<String> = "limits.kernel.nproc", RLIMIT, "the host's",
-        "Per-process limit: processes per user.", mainly(Container);
+        "Per-process limit: processes per user.", only(Container);
     LIMITS_KERNEL_RTPRIO: OptionalKey<String> = "limits.kernel.rtprio", RLIMIT, "the host's",
-        "Limit of each process: real-time priority.", mainly(Container);
+        "Limit of each process: real-time priority.", only(Container);
     LIMITS_KERNEL_SIGPENDING: OptionalKey<String> = "limits.kernel.sigpending", RLIMIT, "the host's",
-        "Per-process limit: pending signals.", mainly(Container);
+        "Per-process limit: pending signals.", only(Container);
     LIMITS_MEMORY: OptionalKey<Memory> = "limits.memory", MEMORY, "all (virtual machines: 1GiB)",
         "Size (512MiB) or percentage of the host's memory (50%).", live;
     LIMITS_MEMORY_ENFORCE: Key<&'static str> = "limits.memory.enforce", one_of(&["hard", "soft"]), "hard",
@@ -142,10 +142,10 @@ table! {
          directories, other writable disks, a TPM, host PCI or USB devices, disks on nvme and interfaces on usb.", live, since(LEVEL_9), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
         "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
-        since(LEVEL_9), mainly(Container);
+        since(LEVEL_9), only(Container);
     RAW_IDMAP: OptionalKey<Vec<HostIds>> = "raw.idmap", HOST_IDS, "",
         "Users and groups of the host to map into the guest, for shared directories. Requires a storage pool \
-         whose file system supports id-mapped mounts.", since(LEVEL_9), mainly(Container);
+         whose file system supports id-mapped mounts.", since(LEVEL_9), only(Container);
     RAW_LXC: OptionalKey<String> = "raw.lxc", LXC, "",
         "Lines to append to LXC's own configuration.", checked_since(LEVEL_9), only(Container);
     RAW_QEMU: OptionalKey<String> = "raw.qemu", TEXT, "",
@@ -169,13 +169,13 @@ table! {
         "LXD's name for security.guestapi: if either is false, the guest has no API.", live, since(LEVEL_9);
     SECURITY_DEVLXD_IMAGES: Key<bool> = "security.devlxd.images", BOOL, "false",
         "LXD's name for security.guestapi.images: setting either is sufficient.", live, since(LEVEL_9),
-        mainly(Container);
+        only(Container);
     SECURITY_GUESTAPI: Key<bool> = "security.guestapi", BOOL, "true",
         "Whether the guest can read its own configuration at /dev/lxd/sock and /dev/incus/sock.", live,
         since(LEVEL_9);
     SECURITY_GUESTAPI_IMAGES: Key<bool> = "security.guestapi.images", BOOL, "false",
         "Whether the guest can also download public or cached remote images through that API.", live,
-        since(LEVEL_9), mainly(Container);
+        since(LEVEL_9), only(Container);
     SECURITY_IDMAP_BASE: OptionalKey<u32> = "security.idmap.base", number(65_536, 4_294_901_759), "chosen by Basalt",
         "First host ID of the guest's users and groups. The guest does not start while another running one uses part \
          of its range.", since(LEVEL_9), only(Container);
@@ -189,7 +189,7 @@ table! {
         "Whether the VM has an IOMMU (Intel VT-d), which lets it pass devices through to programs and nested VMs.",
         since(LEVEL_9), only(VirtualMachine);
     SECURITY_NESTING: Key<bool> = "security.nesting", BOOL, "false",
-        "Whether containers can run inside the guest.", mainly(Container);
+        "Whether containers can run inside the guest.", only(Container);
     SECURITY_PRIVILEGED: Key<bool> = "security.privileged", BOOL, "false",
         "Whether root in the guest is root on the host.", only(Container);
     SECURITY_PROTECTION_DELETE: Key<bool> = "security.protection.delete", BOOL, "false",

@@ -59,6 +59,7 @@ fn instances_refuse_keys_of_the_other_type() {
     for (key, kind, why) in [
         ("raw.lxc", Kind::VirtualMachine, "is for containers only"),
         ("linux.sysctl.net.ipv4.ip_forward", Kind::VirtualMachine, "is for containers only"),
+        ("raw.idmap", Kind::VirtualMachine, "is for containers only"),
         ("security.secureboot", Kind::Container, "is for virtual machines only"),
     ] {
         assert_eq!(refused(key, kind), Some(vec![InvalidKey { key: key.to_owned(), why: why.to_owned() }]));
@@ -71,11 +72,7 @@ fn instances_refuse_keys_of_the_other_type() {
         "cluster.evacuate",
         "environment.A",
         "limits.disk.priority",
-        "limits.kernel.nofile",
         "limits.memory",
-        "raw.apparmor",
-        "raw.idmap",
-        "security.nesting",
         "security.protection.delete",
         "snapshots.schedule",
         "user.a",
@@ -84,9 +81,6 @@ fn instances_refuse_keys_of_the_other_type() {
     ] {
         assert_eq!([Kind::Container, Kind::VirtualMachine].map(|kind| refused(key, kind)), [None, None], "{key}");
     }
-    let config = map(&[("raw.idmap", "both 1000 1000"), ("limits.memory", "1GiB")]);
-    assert_eq!(ignored(&config, Kind::VirtualMachine), ["raw.idmap"]);
-    assert_eq!(ignored(&config, Kind::Container), [""; 0]);
 }
 
 #[test]
