@@ -165,6 +165,19 @@ async fn groups_have_keys() {
 }
 
 #[tokio::test]
+async fn a_member_leaves_and_rejoins_the_default_group() {
+    let world = World::of(3).await;
+    let client = world.client();
+    let url = "/1.0/cluster/members/node2";
+    let members = async || client.get("/1.0/cluster/groups/default").await.ok()["members"].clone();
+    client.patch(url, json!({"groups": []})).await.ok();
+    assert_eq!(client.get(url).await.ok()["groups"], json!([]));
+    assert_eq!(members().await, json!(["node1", "node3"]));
+    client.patch(url, json!({"groups": ["default"]})).await.ok();
+    assert_eq!(members().await, json!(["node1", "node2", "node3"]));
+}
+
+#[tokio::test]
 async fn members_and_groups() {
     let world = World::of(3).await;
     let client = world.client();

@@ -49,10 +49,6 @@ async fn a_setting_that_does_not_take_effect_as_asked_has_a_warning() {
         let answer = client.post(POOLS, json!({"name": driver, "driver": driver, "config": {key: value}})).await;
         warns(answer, &format!("{key} has no effect on a {driver} pool"));
     }
-    let url = "/1.0/cluster/members/node2";
-    let mut member = client.get(url).await.ok();
-    member["groups"] = json!([]);
-    warns(client.put(url, member).await, "node2 stays in the group default");
     let zone = "0-25.0.99.10.in-addr.arpa";
     client.post("/1.0/network-zones", json!({"name": zone})).await.ok();
     let change = json!({"config": {"dns.zone.reverse.ipv4": zone}});

@@ -154,7 +154,8 @@ pub fn is_unreachable(cause: &Cause) -> bool {
     cause.kind == Kind::HostLacks && cause.node.is_none()
 }
 
-/// Group with every member, as in a stock cluster. It is not stored, and a stored group of this name replaces it.
+/// The group that members join by default, as in a stock cluster. Until its first change, it is not stored and contains
+/// every member.
 pub const EVERYBODY: &str = "default";
 
 /// A named set of members, for `target=@group`. [`Member::groups`] records which members belong to it.

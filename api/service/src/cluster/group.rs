@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::command::MemberCommand;
+use basalt_model::level::LEVEL_11;
 use basalt_model::member::{EVERYBODY, Group};
 use basalt_model::{Command, GroupName, MemberName, keys};
 use basalt_types::Map;
@@ -14,19 +15,20 @@ use crate::error::Error;
 use crate::outcome::{self, Listed, Outcome, Shown};
 use crate::{etag, spec};
 
+const DEFAULT_DESCRIPTION: &str = "Default cluster group";
+
 fn everybody(call: &Call) -> Option<wire::Group> {
-    let members = call.view.members.values().map(|m| m.name.to_string()).collect();
-    let description = "Every member".to_owned();
     call.view.means_everybody(EVERYBODY).then(|| wire::Group {
         name: EVERYBODY.into(),
-        description,
-        members,
+        description: DEFAULT_DESCRIPTION.to_owned(),
+        members: call.view.members.values().map(|member| member.name.to_string()).collect(),
         config: Some(Map::new()),
     })
 }
 
 fn members(call: &Call, group: &GroupName) -> Vec<String> {
-    let members = call.view.members.values().filter(|m| m.groups.contains(group));
+    let has_all = call.view.means_everybody(group.as_str());
+    let members = call.view.members.values().filter(|member| has_all || member.groups.contains(group));
     members.map(|m| m.name.to_string()).collect()
 }
 
@@ -39,11 +41,23 @@ fn show(call: &Call, group: &Group) -> wire::Group {
     }
 }
 
-/// Returns a group to change.
+/// Returns a group to update. The first update of the default group stores it.
+pub(super) fn find_to_update(call: &Call, name: &str) -> Result<Group, Error> {
+    if !call.view.means_everybody(name) {
+        return find(call, name);
+    }
+    if call.view.feature_level < LEVEL_11 {
+        return Err(Error::Refused(format!("the group {EVERYBODY} cannot be changed yet: upgrade all members first")));
+    }
+    let name = GroupName::new(name).map_err(|error| Error::invalid("name", error))?;
+    Ok(Group { name, description: DEFAULT_DESCRIPTION.to_owned(), config: Map::new() })
+}
+
+/// Returns a stored group.
 fn find(call: &Call, name: &str) -> Result<Group, Error> {
     if call.view.means_everybody(name) {
         return Err(Error::Refused(format!(
-            "the group {EVERYBODY} always contains every member and cannot be changed"
+            "the group {EVERYBODY} contains every member, and cannot be renamed or deleted"
         )));
     }
     let missing = || Error::NotFound("Cluster group".into());
@@ -91,14 +105,14 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
 }
 
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
-    let group = find(&call, &name)?;
+    let group = find_to_update(&call, &name)?;
     let members = Some(names(body.members.unwrap_or_default())?);
     let config = body.config.map(|given| spec::merged(&Map::new(), given));
     update(&call, &group, (body.description.unwrap_or_default(), config), members).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
-    let group = find(&call, &name)?;
+    let group = find_to_update(&call, &name)?;
     let members = body.members.map(names).transpose()?;
     let config = body.config.map(|given| spec::merged(&group.config, given));
     update(&call, &group, (body.description.unwrap_or_else(|| group.description.clone()), config), members).await

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_model::command::{IdentityCommand, MemberCommand};
 use basalt_model::identity::{Grant, Token};
-use basalt_model::member::{Duty, EVERYBODY, Health, Member, Role};
+use basalt_model::member::{Duty, EVERYBODY, Group, Health, Member, Role};
 use basalt_model::port::Standing;
 use basalt_model::warning::{Status, Warning};
 use basalt_model::{ClusterState, Command, GroupName, MemberName, TokenId, keys};
@@ -207,14 +207,17 @@ async fn update(
     };
     // Clients send back the roles that they were shown, and the computed ones may have changed since. A difference in
     // computed roles is intended only if the request changes nothing else.
-    if let (true, Some(asked)) = (wanted == *member, &body.roles)
+    if let (true, Some(asked)) = (wanted == *member && !omits_everybody, &body.roles)
         && let Some(role) = touched(&self::roles(call, member), asked)
     {
         let why = format!("{role:?} cannot be assigned or removed: the cluster chooses its voters and leader");
         return Err(Error::invalid("roles", why));
     }
-    let stays = omits_everybody
-        .then(|| format!("{} stays in the group {EVERYBODY}, which always contains every member", member.name));
+    if omits_everybody {
+        let Group { name, description, .. } = super::group::find_to_update(call, EVERYBODY)?;
+        let store = MemberCommand::UpdateGroup { name, description, members: None, config: None };
+        call.propose(Command::Member(store)).await?;
+    }
     let update = MemberCommand::Update {
         id: member.id,
         failure_domain: wanted.failure_domain,
@@ -225,7 +228,7 @@ async fn update(
     };
     call.propose(Command::Member(update)).await?;
     call.happened("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
-    outcome::warned(outcome::done(), stays)
+    outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: wire::MemberName) -> Outcome {

@@ -7,8 +7,8 @@ use crate::change::{Change, Held};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
 use crate::instance::{Config, Intent};
-use crate::level::{LEVEL_9, LEVEL_10};
-use crate::member::{Group, Health, Member};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
+use crate::member::{EVERYBODY, Group, Health, Member};
 use crate::{
     ClusterState, Fingerprint, GroupName, InstanceId, MemberName, NodeId, ProjectName, Rejected, Timestamp, TokenId,
     VolumeId,
@@ -198,7 +198,11 @@ fn join(
     }
     state.tokens.remove(&token);
     state.next_node += 1;
-    state.members.insert(member.id, member.clone());
+    let mut member = member.clone();
+    if state.feature_level >= LEVEL_11 && member.groups.is_empty() {
+        member.groups.extend(state.groups.keys().find(|name| name.as_str() == EVERYBODY).cloned());
+    }
+    state.members.insert(member.id, member);
     Ok(())
 }
 
@@ -293,13 +297,19 @@ fn update_group(
     (description, config): (&str, Option<&Config>),
     members: Option<&BTreeSet<MemberName>>,
 ) -> Outcome {
-    let Some(present) = state.groups.get(name) else { return Err(not_found("cluster group", name)) };
-    let config = config.unwrap_or(&present.config).clone();
+    let is_first_change = state.feature_level >= LEVEL_11 && state.means_everybody(name.as_str());
+    let config = match state.groups.get(name) {
+        Some(present) => config.unwrap_or(&present.config).clone(),
+        None if is_first_change => config.cloned().unwrap_or_default(),
+        None => return Err(not_found("cluster group", name)),
+    };
     if let Some(wanted) = members {
         if let Some(missing) = wanted.iter().find(|w| !state.members.values().any(|m| m.name == **w)) {
             return Err(not_found("member", missing));
         }
         set_membership(state, name, |member| wanted.contains(&member.name));
+    } else if is_first_change {
+        set_membership(state, name, |_| true);
     }
     state.groups.insert(name.clone(), Group { name: name.clone(), description: description.into(), config });
     Ok(())
