@@ -19,6 +19,8 @@ const NIC: &str = "10";
 const CD: &str = "15";
 const DVD: &str = "16";
 const DISK: &str = "17";
+/// Types that need no mention, because every VM gets its own: disk controllers, empty CD drives and the display.
+const BUILT_IN: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
 /// Devices that only some VMs have.
 const OTHERS: &[(&str, &str)] = &[
     ("14", "a floppy drive"),
@@ -64,12 +66,16 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             CD | DVD if !item.text_of("HostResource").is_empty() => vm.leave_out("the CD in its drive"),
             _ if model.contains("vtpm") => add_tpm(&mut vm),
             _ if model.contains("pcipassthrough") => vm.leave_out("a PCI device"),
-            other => {
-                if let Some((_, name)) = OTHERS.iter().find(|(kind, _)| *kind == other) {
-                    vm.leave_out(*name);
-                }
-            }
+            other if BUILT_IN.contains(&other) && !model.contains("vgpu") || model == "vmware.vmci" => {}
+            other => match OTHERS.iter().find(|(kind, _)| *kind == other) {
+                Some((_, name)) => vm.leave_out(*name),
+                None => vm.leave_out(format!("the device {:?} of type {other}", item.text_of("ElementName"))),
+            },
         }
+    }
+    vm.is_isolated = vm.nics.is_empty();
+    if hardware.all("ExtraConfig").any(|setting| setting.attribute("key").starts_with("pciPassthru")) {
+        vm.leave_out("a PCI device");
     }
     if let Some(extension) = extension {
         extend(&mut vm, extension);
@@ -223,6 +229,9 @@ fn extend(vm: &mut Vm, extension: &Element) {
     let directories = extension.find("Hardware/SharedFolders");
     for directory in directories.into_iter().flat_map(|directories| directories.all("SharedFolder")) {
         vm.leave_out(format!("the shared directory {}", directory.attribute("name")));
+    }
+    if extension.find("Hardware/HostPci/Devices/Device").is_some() {
+        vm.leave_out("a PCI device");
     }
     if extension.find("Snapshot").is_some() {
         vm.leave_out("its snapshots");

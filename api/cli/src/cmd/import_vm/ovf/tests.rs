@@ -131,3 +131,11 @@ fn units_are_words_or_powers() {
         assert_eq!(unit(text, 7), bytes, "{text}");
     }
 }
+
+#[test]
+fn every_device_arrives_or_is_named() {
+    let vm = read(&VMWARE.replace("ResourceType>10<", "ResourceType>1<")).unwrap();
+    assert!(vm.is_isolated);
+    assert_eq!(vm.left_out[0], "the device \"Network adapter 1\" of type 1");
+    assert_eq!(vm.left_out.len(), 2);
+}
