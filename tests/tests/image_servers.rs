@@ -259,6 +259,8 @@ fn with_basalt() {
     let first = server.publish("20260101_0000", &material.parts).unwrap();
     cli.run(&["remote", "add", "far", &server.url, "--protocol", "simplestreams"]);
     rows.row("launch: from an image server", || {
+        let listed = cli.run(&["image", "list", "far:", "tiny", "type=container", "-c", "F", "-f", "csv"]);
+        assert_eq!(listed.trim(), first.as_str());
         cli.run(&["launch", "far:tiny", "a1"]);
         assert_eq!(cli.line(&["exec", "a1", "--", "hostname"]), "a1");
         cli.run(&["delete", "a1", "--force"]);

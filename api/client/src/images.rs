@@ -77,6 +77,11 @@ impl Client {
         self.get(Path::of("images").with("recursion", "1").with_some("filter", filter)).await
     }
 
+    /// Images of a simplestreams server, as the cluster sees them.
+    pub async fn remote_images(&self, server: &str) -> Result<Vec<Image>> {
+        self.get(Path::of("remote-images").with("server", server)).await
+    }
+
     /// Images of all projects.
     pub async fn images_of_all(&self) -> Result<Vec<Image>> {
         let all = Path::of("images").with("recursion", "1").with("all-projects", "true");

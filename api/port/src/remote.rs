@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use basalt_model::image::{Image, UpdateSource};
+use basalt_model::instance::Kind;
 use basalt_model::{ClusterState, Fingerprint, ProjectName, Timestamp, restriction};
 
 use crate::error::PortError;
@@ -63,6 +64,17 @@ pub struct Offer {
     pub expires_at: Timestamp,
 }
 
+/// An image in the catalog of a simplestreams server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedImage {
+    pub offer: Offer,
+    pub aliases: Vec<String>,
+    pub kind: Kind,
+    /// By its kernel name.
+    pub architecture: String,
+    pub built_at: Timestamp,
+}
+
 /// Callback for the progress of a transfer, in the form that clients show: `rootfs: 42% (3.40MB/s)`.
 pub type Notify<'a> = &'a (dyn Fn(String) + Send + Sync);
 
@@ -87,6 +99,8 @@ pub trait Remotes: Send + Sync {
     fn check(&self, url: &str) -> Result<(), PortError>;
     /// Looks up an image. Cancel-safe.
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError>;
+    /// Lists the newest images of a simplestreams server, for the architectures of the members.
+    async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError>;
     /// Downloads an offered image into this member's store and verifies it. Cancelling removes the data written so far.
     async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError>;
     /// Uploads an image to another server.

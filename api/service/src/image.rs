@@ -1,6 +1,7 @@
 //! Images: list, get, update, refresh, delete.
 
 pub mod alias;
+pub mod catalog;
 mod here;
 mod publish;
 mod register;

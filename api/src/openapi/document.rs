@@ -252,6 +252,9 @@ fn in_query(parameter: Parameter) -> Value {
         Parameter::Details => {
             ("details", json!({"type": "boolean"}), "List a directory with the attributes of its entries.")
         }
+        Parameter::Follow => {
+            ("follow", json!({"type": "boolean"}), "Read what a symbolic link leads to in the guest, not the link.")
+        }
         Parameter::Force => ("force", json!({"enum": ["0", "1"]}), "Force the operation despite adverse effects."),
         Parameter::Format => (
             "format",
@@ -270,12 +273,13 @@ fn in_query(parameter: Parameter) -> Value {
             "0 for URLs, 1 for objects, 2 for instances with their state. `2;fields=` limits its expensive parts.",
         ),
         Parameter::Secret => ("secret", text(), "Secret that grants access without a trusted certificate."),
+        Parameter::Server => ("server", text(), "HTTPS URL of the server."),
         Parameter::Target => ("target", text(), "The target member."),
         Parameter::Template => ("path", text(), "Name of a template."),
         Parameter::Timeout => ("timeout", json!({"type": "integer"}), "Seconds; a negative value waits indefinitely."),
         Parameter::Type => ("type", text(), "Comma-separated types."),
     };
-    let required = matches!(parameter, Parameter::Address | Parameter::Instance | Parameter::Path);
+    let required = matches!(parameter, Parameter::Server | Parameter::Address | Parameter::Instance | Parameter::Path);
     json!({"name": name, "in": "query", "required": required, "schema": schema, "description": description})
 }
 

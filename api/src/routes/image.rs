@@ -4,9 +4,12 @@ pub(crate) mod alias;
 pub(crate) mod export;
 mod upload;
 
-use basalt_service::image::{delete, get, list, patch, put, refresh, secret};
+use basalt_service::image::{catalog, delete, get, list, patch, put, refresh, secret};
 use basalt_types::image as wire;
 
+use crate::call::HttpCall;
+use crate::error::Error;
+use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -16,6 +19,16 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/images", Access::Public, Need::Nothing, list, "Images.")
             .with(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Image>(),
+        // The member connects to the server, as it does when the caller creates an instance from one of its images.
+        Route::get(
+            "/1.0/remote-images",
+            Access::Projects,
+            Need::Edit,
+            list_remote,
+            "Images of a simplestreams server.",
+        )
+        .with(&[Parameter::Server])
+        .returns::<Vec<wire::Image>>(),
         Route::get(ONE, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
         Route::put(ONE, OWNER, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized("images")
@@ -59,4 +72,9 @@ pub(crate) fn routes() -> Vec<Route> {
     .chain(upload::routes())
     .map(Route::in_project)
     .collect()
+}
+
+async fn list_remote(call: HttpCall) -> Reply {
+    let server = call.query("server").ok_or_else(|| Error::invalid("server", "is missing"))?;
+    reply::sync(catalog::list(&call, server).await?)
 }

@@ -409,6 +409,10 @@ impl Remotes for FakeRemotes {
         Ok(Offer { fingerprint, filename: "far.tar".into(), public: true, ..Offer::default() })
     }
 
+    async fn list(&self, server: &str, _: &ServerPolicy) -> Result<Vec<basalt_port::remote::ListedImage>, PortError> {
+        self.check(server).map(|()| Vec::new())
+    }
+
     async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
         let _over = Over(self.over.clone());
         self.pulls.lock().unwrap().push(wanted.name.clone());

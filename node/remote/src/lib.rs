@@ -41,7 +41,7 @@ use basalt_model::{Cluster, ClusterState, NodeId};
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
+use basalt_port::remote::{ListedImage, Notify, Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
 
 use crate::image_facts::facts;
 use error::Error;
@@ -113,7 +113,8 @@ impl NodeRemotes {
                     architectures: &self.architectures(),
                     squashfs: basalt_storage::image::squashfs_readable(),
                 };
-                simplestreams::look(&self.fetcher, &access, &base, &query).await
+                let products = simplestreams::products(&self.fetcher, &access, &base).await?;
+                simplestreams::find(&products, &base, &query)
             }
             Protocol::Lxd | Protocol::Incus => server::look(&self.fetcher, &access, &base, wanted).await,
             Protocol::Direct => direct::look(&self.fetcher, &access, &base, wanted, &self.architectures()).await,
@@ -129,6 +130,14 @@ impl Remotes for NodeRemotes {
 
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
         Ok(self.found(wanted).await?)
+    }
+
+    async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError> {
+        let base = Url::parse(server)?;
+        guard::judge_server(&base, policy).map_err(|why| Error::refused(&base, why))?;
+        let access = self.access("", policy).await?;
+        let products = simplestreams::products(&self.fetcher, &access, &base).await?;
+        Ok(simplestreams::list(&products, &base, &self.architectures(), basalt_storage::image::squashfs_readable()))
     }
 
     async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {

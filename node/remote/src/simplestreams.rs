@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Kind;
 use basalt_model::{Fingerprint, Timestamp};
-use basalt_port::remote::{Offer, OfferedFile};
+use basalt_port::remote::{ListedImage, Offer, OfferedFile};
 use http::HeaderMap;
 use serde::Deserialize;
 use serde_json::Value;
@@ -35,13 +35,8 @@ pub(super) struct Query<'a> {
     pub(super) squashfs: bool,
 }
 
-/// Searches the server for an image.
-pub(super) async fn look(
-    fetcher: &Fetcher,
-    access: &ServerAccess,
-    base: &Url,
-    query: &Query<'_>,
-) -> Result<Offer, Error> {
+/// Downloads the catalog of a server.
+pub(super) async fn products(fetcher: &Fetcher, access: &ServerAccess, base: &Url) -> Result<Vec<Product>, Error> {
     let index: Index = json(fetcher, access, &base.below("streams/v1/index.json")?).await?;
     let files = index.index.into_values().filter(|entry| entry.datatype == "image-downloads");
     let mut products = Vec::new();
@@ -49,7 +44,42 @@ pub(super) async fn look(
         let file: Products = json(fetcher, access, &base.below(&entry.path)?).await?;
         products.extend(file.products.into_values());
     }
-    find(&products, base, query)
+    Ok(products)
+}
+
+/// Returns the newest usable build of each product, for each kind of instance.
+pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], squashfs: bool) -> Vec<ListedImage> {
+    let mut images = Vec::new();
+    for product in products {
+        let architecture = kernel_name(&product.arch).to_owned();
+        if !architectures.contains(&architecture) {
+            continue;
+        }
+        let aliases = product.aliases.split(',').map(str::trim).filter(|alias| !alias.is_empty());
+        let aliases: Vec<String> = aliases.map(str::to_owned).collect();
+        for kind in [Kind::Container, Kind::VirtualMachine] {
+            let query = Query { name: "", kind, architectures, squashfs };
+            let newest = product.versions.iter().rev().find_map(|(serial, version)| {
+                let build = version.builds(&query).into_iter().next()?;
+                let offer = product.offer(base, (serial, version), &build).ok()?;
+                let built_at = build_date(serial).unwrap_or(Timestamp::NEVER);
+                Some(ListedImage {
+                    offer,
+                    aliases: aliases.clone(),
+                    kind,
+                    architecture: architecture.clone(),
+                    built_at,
+                })
+            });
+            images.extend(newest);
+        }
+    }
+    images
+}
+
+/// Parses the date at the start of a serial such as `20260202_13:00`.
+fn build_date(serial: &str) -> Option<Timestamp> {
+    Some(date(&format!("{}-{}-{}", serial.get(..4)?, serial.get(4..6)?, serial.get(6..8)?)))
 }
 
 async fn json<T: serde::de::DeserializeOwned>(fetcher: &Fetcher, access: &ServerAccess, url: &Url) -> Result<T, Error> {

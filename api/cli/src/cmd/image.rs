@@ -114,6 +114,10 @@ pub(crate) enum AliasCommand {
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
+    // The remote of a list may be an image server, which has no client.
+    if let Command::List(args) = &command {
+        return list::list(context, args).await;
+    }
     let client = context.client()?;
     match command {
         Command::Copy(args) => Box::pin(remote::copy(context, args)).await,
@@ -132,7 +136,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
         Command::Import(args) => Box::pin(import(context, &client, args)).await,
-        Command::List(args) => list::list(&client, &args).await,
+        Command::List(args) => list::list(context, &args).await,
         Command::Info { image } => output::print(&output::yaml(&find(&client, &image).await?.value)?),
         Command::Export { image, target } => {
             let fingerprint = find(&client, &image).await?.value.fingerprint;

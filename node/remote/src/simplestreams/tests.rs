@@ -109,3 +109,14 @@ fn what_leads_out_of_the_server_is_refused() {
         assert!(find(&products, &base, &query).is_err(), "{path}");
     }
 }
+
+#[test]
+fn the_list_has_the_newest_build_of_each_kind() {
+    let base = Url::parse("https://images.example/pub").unwrap();
+    let images = list(&products(), &base, &["x86_64".to_owned()], true);
+    let summary = |image: &ListedImage| (image.kind, image.offer.fingerprint.as_ref().unwrap().to_string());
+    let expected = [(Kind::Container, hash('b')), (Kind::VirtualMachine, hash('e')), (Kind::Container, hash('7'))];
+    assert_eq!(images.iter().map(summary).collect::<Vec<_>>(), expected);
+    assert_eq!(images[0].aliases, ["alpine/edge/default", "alpine/edge"]);
+    assert_eq!(images[0].built_at, date("2026-02-02"));
+}

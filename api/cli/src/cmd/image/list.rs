@@ -1,10 +1,12 @@
 //! `basalt image list`: images as a table with selectable columns.
 
 use anyhow::Result;
-use basalt_client::Client;
 use basalt_types::image::Image;
 use clap::Args;
 
+use super::remote::server_url;
+use crate::conf::LOCAL;
+use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::{Column, Table, chosen};
 
@@ -41,10 +43,18 @@ fn aliases(image: &Image) -> impl Iterator<Item = &str> {
     image.aliases.iter().map(|alias| alias.name.as_str())
 }
 
-pub(super) async fn list(client: &Client, args: &List) -> Result<()> {
+pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
     let usual = if args.all_projects { "eLfpdatsu" } else { "Lfpdatsu" };
     let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(usual), "image list")?;
-    let mut images = if args.all_projects { client.images_of_all().await? } else { client.images(None).await? };
+    let remotes = context.conf.remotes()?;
+    let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
+        Some(server) => {
+            let cluster = context.at_remote(remotes.default.as_deref().unwrap_or(LOCAL));
+            cluster.client()?.remote_images(server).await?
+        }
+        None if args.all_projects => context.client()?.images_of_all().await?,
+        None => context.client()?.images(None).await?,
+    };
     images.retain(|image| args.filters.iter().all(|filter| matches(image, filter)));
     args.output.list(&images, || Table::of(&columns, &images))
 }

@@ -78,12 +78,18 @@ fn pull_source(vm: bool) -> PostSource {
     }
 }
 
+/// The URL of an image server; `None` when the remote is a cluster.
+pub(super) fn server_url<'a>(remotes: &'a Remotes, remote: &str) -> Option<&'a str> {
+    match remotes.remotes.get(remote) {
+        Some(known) if known.protocol.as_deref() == Some(SIMPLESTREAMS) => Some(&known.address),
+        Some(_) => None,
+        None => builtin(remote),
+    }
+}
+
 /// The image `name` of an image server; `None` when the remote is a cluster.
 fn of_server(remotes: &Remotes, remote: &str, name: &str, vm: bool) -> Option<RemoteImage> {
-    let own = remotes.remotes.get(remote);
-    let server =
-        own.filter(|known| known.protocol.as_deref() == Some(SIMPLESTREAMS)).map(|known| known.address.as_str());
-    let server = server.or_else(|| builtin(remote).filter(|_| own.is_none()))?.to_owned();
+    let server = server_url(remotes, remote)?.to_owned();
     let source = PostSource { server, protocol: SIMPLESTREAMS.to_owned(), alias: name.to_owned(), ..pull_source(vm) };
     Some(RemoteImage { source, image: None })
 }
