@@ -133,8 +133,16 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     image::busybox(&file).unwrap();
     first.basalt(&["image", "import", text(&file), "--alias", "busybox"]).unwrap();
     let writes = Writes::start(&bed, "busybox");
+    basalt(first, "project create tenant -c restricted=true -c features.images=false -c features.profiles=false");
+    basalt(first, "launch busybox customer --project tenant");
     let before = guests(&bed).unwrap();
-    assert_eq!(before.len(), 3);
+    assert_eq!(before.len(), 4);
+
+    let directory = format!("BASALT_DIR={}", text(&first.dir));
+    let check = ["env", &directory, text(testbed::basalt()), "cluster", "upgrade-check", "--format", "csv"];
+    let changes = basalt_tests::host::run(&check).unwrap();
+    assert!(changes.contains("project tenant,") && changes.contains("restricted.networks.reachable"), "{changes}");
+
     let nothing_is_lost = || {
         bed.wait_online(3).unwrap();
         writes.check(&bed);
@@ -176,6 +184,22 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     a_day(&bed, last, 4);
     nothing_is_lost();
     drop(writes);
+
+    println!("a member that returns to the release now is refused");
+    exchange(last, &released);
+    let late = json!({"config": {"user.late": "yes"}});
+    wait::until("a write without it", SOON, || first.api().run("PATCH", "/1.0", &late).map(Some)).unwrap();
+    wait::until_true("its status says why", SOON, || {
+        let member = first.api().get(&format!("/1.0/cluster/members/{}", last.name))?;
+        Ok(member["message"].as_str().is_some_and(|message| message.contains("upgrade it")))
+    })
+    .unwrap();
+    let is_written = || Ok(last.api().get("/1.0")?["config"]["user.late"] == "yes");
+    assert!(!is_written().unwrap(), "it got the log");
+    exchange(last, current);
+    wait::until_true("it has caught up", SOON, is_written).unwrap();
+    bed.wait_online(3).unwrap();
+    assert_eq!(guests(&bed).unwrap(), before, "a container was stopped or started");
     census::agree(&bed, SOON).unwrap();
 }
 

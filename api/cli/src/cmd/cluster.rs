@@ -4,6 +4,7 @@ mod evacuation;
 mod fence;
 mod group;
 pub(super) mod plan;
+mod upgrade_check;
 
 use std::path::{Path as FilePath, PathBuf};
 
@@ -94,6 +95,11 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: Output,
     },
+    /// List what the upgrade from 0.1.0 changes for this cluster. Run it with the new client, before upgrading any member
+    UpgradeCheck {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Rename a member
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -123,6 +129,8 @@ pub(crate) enum Command {
     /// Manage member roles: ovn-chassis, database-client
     #[command(subcommand)]
     Role(RoleCommand),
+    /// Replace the CA by which members recognize each other, and the key of each member, without an outage
+    RotateCa,
     /// Replace the API certificate on all members
     UpdateCertificate {
         /// Certificate file (PEM)
@@ -164,6 +172,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Group(command) => return group::run(context, command).await,
         Command::Role(command) => return role(context, command).await,
         Command::Fence(command) => return fence::run(context, command).await,
+        Command::UpgradeCheck { output } => return Box::pin(upgrade_check::run(context, output)).await,
         Command::List { output } => return list(context, output).await,
         Command::Rebalance { plan, output } => return rebalance(context, plan, output).await,
         Command::ListTokens { output } => return token::list(&context.client()?, token::For::Member, output).await,
@@ -171,6 +180,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             token::revoke(&context.client()?, token::For::Member, &name).await?;
             return context.say(format!("Revoked the token for {name}"));
         }
+        Command::RotateCa => return rotate_ca(context).await,
         Command::UpdateCertificate { certificate, private_key } => {
             return update_certificate(context, &certificate, &private_key).await;
         }
@@ -253,10 +263,22 @@ async fn member(context: &Context, command: Command) -> Result<()> {
         | Command::Role(_)
         | Command::Fence(_)
         | Command::List { .. }
+        | Command::UpgradeCheck { .. }
         | Command::Rebalance { .. }
+        | Command::RotateCa
         | Command::UpdateWebCertificate { .. }
         | Command::UpdateCertificate { .. } => unreachable!("handled by the caller"),
     }
+}
+
+async fn rotate_ca(context: &Context) -> Result<()> {
+    let client = context.client()?;
+    let started = client.start(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
+    context.follow(&client, &started, "Replacing the CA").await?;
+    context.say(
+        "Replaced the CA and the keys of all members; save the state again. If a state backup has leaked, also run \
+         `basalt cluster update-certificate`",
+    )
 }
 
 async fn update_certificate(context: &Context, certificate: &FilePath, private_key: &FilePath) -> Result<()> {

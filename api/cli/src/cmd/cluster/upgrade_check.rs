@@ -1,0 +1,254 @@
+//! `basalt cluster upgrade-check`: lists the objects of a 0.1.0 cluster for which the upgrade changes something.
+//!
+//! It uses only requests that 0.1.0 answers, so the new client can run it before any member is upgraded. The changelog
+//! describes each change, and also those that affect only future requests.
+
+use anyhow::{Context as _, Result, ensure};
+use basalt_client::{Client, Path};
+use basalt_types::Map;
+use basalt_types::auth::Group;
+use basalt_types::certificate::Certificate;
+use basalt_types::instance::Full;
+use basalt_types::network::Network;
+use basalt_types::pool::Pool;
+use basalt_types::project::Project;
+use basalt_types::server::Server;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::context::Context;
+use crate::output::{self, Output};
+use crate::table::Table;
+
+/// The process limit that containers of restricted projects get.
+const PROCESS_LIMIT: i64 = 10_000;
+
+/// A change that affects an object.
+#[derive(Debug, Serialize)]
+struct Change {
+    object: String,
+    change: &'static str,
+    remedy: String,
+}
+
+/// The objects that the changes depend on.
+#[derive(Debug, Default)]
+struct Inventory {
+    server: Server,
+    projects: Vec<Project>,
+    instances: Vec<Full>,
+    networks: Vec<Network>,
+    pools: Vec<Pool>,
+    certificates: Vec<Certificate>,
+    groups: Vec<Group>,
+}
+
+pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
+    let client = context.client()?.in_project(None);
+    let inventory = Inventory::read(&client).await.context("cannot read the cluster: run this as an administrator")?;
+    let changes = inventory.changes();
+    output.list(&changes, || {
+        let mut table = Table::new(["OBJECT", "CHANGE", "WHAT TO DO"]);
+        for change in &changes {
+            table.row([change.object.as_str(), change.change, change.remedy.as_str()]);
+        }
+        table
+    })?;
+    output::note("Changes that affect only scripts are in the changelog, under \"Before you upgrade\".");
+    Ok(())
+}
+
+async fn list<T: DeserializeOwned>(client: &Client, collection: &'static str) -> Result<Vec<T>> {
+    Ok(client.get(Path::of(collection).with("recursion", "1")).await?)
+}
+
+fn value<'a>(config: &'a Map, key: &str) -> &'a str {
+    config.get(key).map_or("", String::as_str)
+}
+
+fn is_enabled(config: &Map, key: &str) -> bool {
+    ["true", "1", "yes", "on"].contains(&value(config, key).to_ascii_lowercase().as_str())
+}
+
+impl Inventory {
+    async fn read(client: &Client) -> Result<Self> {
+        let inventory = Inventory {
+            server: client.server().await?.value,
+            projects: list(client, "projects").await?,
+            instances: client.instances(None, true).await?,
+            networks: list(client, "networks").await?,
+            pools: list(client, "storage-pools").await?,
+            certificates: list(client, "certificates").await?,
+            groups: list(client, "auth/groups").await?,
+        };
+        // A tenant would get an incomplete list without an error.
+        ensure!(inventory.projects.iter().any(|project| project.name == "default"), "the project default is hidden");
+        Ok(inventory)
+    }
+
+    fn changes(&self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        self.check_certificates(&mut changes);
+        for project in &self.projects {
+            if is_enabled(&project.config, "restricted") {
+                self.check_restricted_project(project, &mut changes);
+            } else {
+                self.check_unrestricted_project(project, &mut changes);
+            }
+        }
+        for network in &self.networks {
+            if network.kind == "bridge" && !value(&network.config, "security.acls").is_empty() {
+                changes.push(Change {
+                    object: format!("network {}", network.name),
+                    change: "its ACLs also filter traffic between its instances",
+                    remedy: "add rules that allow that traffic".to_owned(),
+                });
+            }
+        }
+        for instance in &self.instances {
+            self.check_instance(instance, &mut changes);
+        }
+        changes
+    }
+
+    fn check_certificates(&self, changes: &mut Vec<Change>) {
+        let api = self.server.environment.as_ref().map_or("", |environment| environment.certificate.as_str());
+        let certificates = [
+            ("API certificate", api),
+            ("network.ovn.client_cert", value(&self.server.config, "network.ovn.client_cert")),
+            ("network.ovn.ca_cert", value(&self.server.config, "network.ovn.ca_cert")),
+        ];
+        for (name, pem) in certificates {
+            if pem.contains("PRIVATE KEY-----") {
+                changes.push(Change {
+                    object: name.to_owned(),
+                    change: "it contains a private key, which clients could read; the key is removed from it",
+                    remedy: "replace the key and the certificate now".to_owned(),
+                });
+            }
+        }
+    }
+
+    fn check_restricted_project(&self, project: &Project, changes: &mut Vec<Change>) {
+        let name = &project.name;
+        let config = &project.config;
+        let mut add = |change, remedy| changes.push(Change { object: format!("project {name}"), change, remedy });
+        add(
+            "its guests reach only the internet and each other: no hosts, private subnets or other projects",
+            format!("after the upgrade: basalt project set {name} restricted.networks.reachable=SUBNET,PROJECT"),
+        );
+        add(
+            "its guests can use only the MAC and IP addresses that were assigned to them",
+            "set ipv4.address and ipv6.address on interfaces that are configured by hand".to_owned(),
+        );
+        if !is_enabled(config, "features.networks") && value(config, "restricted.networks.access").is_empty() {
+            add(
+                "it can use only the default network and those that it uses now",
+                format!("basalt project set {name} restricted.networks.access=NETWORK,NETWORK"),
+            );
+        }
+        let has_quota = |pool: &Pool| {
+            config.contains_key("limits.disk") || config.contains_key(&format!("limits.disk.pool.{}", pool.name))
+        };
+        if self.pools.iter().any(|pool| pool.driver == "dir" && has_quota(pool)) {
+            add(
+                "it cannot create containers or filesystem volumes in a dir pool, which does not enforce its disk quota",
+                "add a ZFS or Btrfs pool, or unset the quota".to_owned(),
+            );
+        }
+    }
+
+    fn check_unrestricted_project(&self, project: &Project, changes: &mut Vec<Change>) {
+        let url = format!("/1.0/projects/{}", project.name);
+        let certificates = self.certificates.iter().filter(|certificate| certificate.restricted);
+        let certificates = certificates.filter(|certificate| certificate.projects.contains(&project.name));
+        let groups = self.groups.iter().filter(|group| {
+            group.permissions.iter().any(|permission| permission.url == url && permission.entitlement != "viewer")
+        });
+        let certificates = certificates.map(|certificate| format!("client {}", certificate.name));
+        for holder in certificates.chain(groups.map(|group| format!("group {}", group.name))) {
+            changes.push(Change {
+                object: format!("{holder} in project {}", project.name),
+                change: "it loses access to the hosts: privileged containers, raw keys, host paths and host devices",
+                remedy: "if it needs them, restrict the project and allow them with its restricted.* keys".to_owned(),
+            });
+        }
+    }
+
+    fn check_instance(&self, full: &Full, changes: &mut Vec<Change>) {
+        let instance = &full.instance;
+        let object = format!("instance {} in project {}", instance.name, instance.project);
+        let mut add = |change, remedy: &str| {
+            changes.push(Change { object: object.clone(), change, remedy: remedy.to_owned() });
+        };
+        let project = self.projects.iter().find(|project| project.name == instance.project);
+        let gets_process_limit = project.is_some_and(|project| {
+            is_enabled(&project.config, "restricted") && !project.config.contains_key("limits.processes")
+        });
+        let configured_limit = value(&instance.expanded_config, "limits.processes").parse().unwrap_or(0);
+        let processes = full.state.processes.max(configured_limit);
+        if gets_process_limit && instance.kind == "container" && processes > PROCESS_LIMIT {
+            add("it is limited to 10,000 processes", "set limits.processes on the project and on its containers");
+        }
+        let devices = &instance.expanded_devices;
+        if devices.values().any(|device| !value(device, "security.acls").is_empty()) {
+            add(
+                "the ACLs of its interfaces apply to other instances on the bridge, to broadcasts and to VLAN tags",
+                "add rules that allow the traffic that it needs",
+            );
+        }
+        let is_writable_disk = |device: &Map| {
+            value(device, "type") == "disk" && !value(device, "source").is_empty() && !is_enabled(device, "readonly")
+        };
+        if devices.values().any(is_writable_disk) {
+            add(
+                "copies get their own volumes and no writable host path; exports include the volumes",
+                "use copy --share-disks or export --without-volumes for the former behavior",
+            );
+        }
+        if is_enabled(&instance.expanded_config, "replication.failover") {
+            add(
+                "its failover needs three members that can vote, and a recent standby copy",
+                "fence a lost member to start an old copy: basalt cluster fence MEMBER",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_affected_objects_are_listed() {
+        let projects = json!([
+            {"name": "default"},
+            {"name": "shop"},
+            {"name": "tenant", "config": {"restricted": "true", "restricted.networks.access": "a", "limits.disk": "1GiB"}},
+        ]);
+        let instances = json!([
+            {"name": "plain", "project": "default", "type": "container", "state": {"processes": 20000}},
+            {"name": "busy", "project": "tenant", "type": "container", "state": {"processes": 20000}},
+            {"name": "db", "project": "shop", "expanded_devices": {"data": {"type": "disk", "source": "/srv"}}},
+        ]);
+        let inventory = Inventory {
+            projects: from_value(projects).unwrap(),
+            instances: from_value(instances).unwrap(),
+            pools: from_value(json!([{"name": "default", "driver": "dir"}])).unwrap(),
+            certificates: from_value(json!([{"name": "bob", "restricted": true, "projects": ["shop"]}])).unwrap(),
+            ..Inventory::default()
+        };
+        let objects: Vec<String> = inventory.changes().into_iter().map(|change| change.object).collect();
+        let expected = [
+            "client bob in project shop",
+            "project tenant",
+            "project tenant",
+            "project tenant",
+            "instance busy in project tenant",
+            "instance db in project shop",
+        ];
+        assert_eq!(objects, expected);
+    }
+}
