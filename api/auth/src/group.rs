@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_model::access::{AccessCommand, AuthGroupName, Group, Need, Permission, Role};
+use basalt_model::Command;
+use basalt_model::access::{AccessCommand, AuthGroupName, Group, Need, Permission};
 use basalt_model::generation::Expect;
-use basalt_model::{Command, restriction};
 use basalt_service::outcome::{self, Listed, Outcome, Shown};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
@@ -61,18 +61,6 @@ fn parse(call: &Call, given: &[wire::Permission]) -> Result<BTreeSet<Permission>
     given.iter().map(|given| permission::parse(call, given)).collect()
 }
 
-/// Returns a warning for each permission that gives more than it appears to.
-fn warnings<'a>(call: &Call, added: impl Iterator<Item = &'a Permission>) -> Vec<String> {
-    let operated = added.filter(|permission| permission.role == Role::Operator);
-    let projects = operated.filter_map(|permission| call.view.projects.get(permission.project.as_ref()?));
-    let warning = |name| {
-        format!(
-            "project {name} is not restricted, so its operators can become root on the members: see `basalt project set {name} restricted=true`"
-        )
-    };
-    projects.filter(|project| !restriction::restricted(project)).map(|project| warning(&project.name)).collect()
-}
-
 pub async fn list(call: Call) -> Listed<wire::Group> {
     Ok(visible(&call).map(|(name, group)| (url(name), show(&call, name, group))).collect())
 }
@@ -85,11 +73,11 @@ pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
 pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let name = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let (description, permissions) = (body.description, parse(&call, &body.permissions)?);
-    let (location, warnings) = (url(&name), warnings(&call, permissions.iter()));
+    let location = url(&name);
     let add = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
     call.propose(Command::Access(add)).await?;
     call.happened("auth-group-created", location.clone(), None);
-    outcome::warned(outcome::created(&location), warnings)
+    outcome::created(&location)
 }
 
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
@@ -109,13 +97,12 @@ async fn update(
     permissions: BTreeSet<Permission>,
 ) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let warnings = warnings(call, permissions.difference(&present.permissions));
     // The caller's right to change the group was checked against this generation.
     let expect = Expect::Present(Some(present.generation));
     call.propose(Command::Access(AccessCommand::PutGroup { name: name.clone(), expect, description, permissions }))
         .await?;
     call.happened("auth-group-updated", url(name), None);
-    outcome::warned(outcome::done(), warnings)
+    outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

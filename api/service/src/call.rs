@@ -16,6 +16,7 @@ use serde_json::Map;
 use crate::error::Error;
 use crate::etag;
 use crate::event::Happening;
+use crate::host_access;
 use crate::identity::Identity;
 use crate::identity::lease::Lease;
 use crate::load;
@@ -109,7 +110,9 @@ impl Call {
 
     /// Returns the policy for connections to servers that the request names.
     pub(crate) fn server_policy(&self) -> Result<ServerPolicy, Error> {
-        Ok(ServerPolicy::of(&self.view, &self.project()?, !self.who.full()))
+        let by_tenant = !self.who.full();
+        // Also in an unrestricted project: the member would connect from within the management network.
+        Ok(ServerPolicy { public_only: by_tenant, ..ServerPolicy::of(&self.view, &self.project()?, by_tenant) })
     }
 
     /// Returns another project that a request names, if the caller may see it.
@@ -201,12 +204,14 @@ impl Call {
         Lease::new(self.tasks.cluster.clone(), &self.who)
     }
 
-    /// Proposes a command, unless it adds snapshots that their project blocks, and waits for its outcome.
+    /// Proposes a command and waits for its outcome, unless it adds snapshots that their project blocks, or gives the
+    /// caller access to a host.
     ///
     /// # Errors
     /// The command is refused, or there is no quorum.
     pub async fn propose(&self, command: Command) -> Result<Applied, Error> {
         self.latest().check_new_snapshots(&command).map_err(Error::Forbidden)?;
+        host_access::check_command(&self.who, &self.latest(), &command)?;
         self.tasks.propose(command).await
     }
 

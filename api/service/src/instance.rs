@@ -3,6 +3,7 @@
 mod adapt;
 mod address;
 mod copy;
+mod copy_volumes;
 pub mod create;
 pub mod delete;
 pub mod find_snapshot;
@@ -15,10 +16,13 @@ pub mod new_instance;
 pub mod owner;
 mod petname;
 pub mod placement;
+mod protection;
 pub mod rebuild;
+mod reconnect;
 mod refresh;
 mod refresh_config;
 mod restore;
+mod set_aside;
 pub(crate) mod shared_volumes;
 mod size;
 pub mod snapshot;
@@ -52,7 +56,9 @@ impl Call {
         let valid = InstanceName::new(name).map_err(|_| missing())?;
         let found =
             self.view.instance(&project, &valid).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
-        found.cloned().ok_or_else(missing)
+        let instance = found.ok_or_else(missing)?;
+        crate::host_access::check_instance(&self.who, &self.view, instance)?;
+        Ok(instance.clone())
     }
 
     /// Returns the parameters of an operation on an instance.
@@ -82,7 +88,7 @@ pub async fn put(mut call: Call, name: String, body: Put) -> Outcome {
         description: body.description.unwrap_or_default(),
         ephemeral: body.ephemeral.unwrap_or_default(),
         config: spec::config(&call.view, spec::replaced_config(&instance.spec.config, given))?,
-        devices: spec::devices(&call.view, devices, &instance.spec.devices)?,
+        devices: spec::edited_devices(&call.view, devices, &instance.spec.devices)?,
         profiles: match &body.profiles {
             Some(names) => spec::profiles(&call.view, &instance.project, names)?,
 
@@ -129,7 +135,7 @@ fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
         description: body.description.unwrap_or_else(|| present.description.clone()),
         ephemeral: body.ephemeral.unwrap_or(present.ephemeral),
         config: spec::config(&call.view, spec::Given::over(&present.config, merged))?,
-        devices: spec::devices(&call.view, devices, &present.devices)?,
+        devices: spec::edited_devices(&call.view, devices, &present.devices)?,
         profiles: match &body.profiles {
             Some(names) => spec::profiles(&call.view, &instance.project, names)?,
             None => present.profiles.clone(),
@@ -146,9 +152,13 @@ async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Opti
     let concerns_guest = !changed.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
     let taken_back = volatile::taken_back(instance, &changed);
+    let may_resize = changed.devices != instance.spec.devices || changed.profiles != instance.spec.profiles;
     let spec = Box::new(volatile::without_present(&instance.spec, changed));
-    let update = InstanceCommand::UpdateSpec { id: instance.id, expect, spec };
-    for command in std::iter::once(Command::Instance(update)).chain(taken_back) {
+    let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect, spec });
+    if may_resize {
+        crate::root_size::check_content(call, &update, &[instance]).await?;
+    }
+    for command in std::iter::once(update).chain(taken_back) {
         call.propose(command).await?;
     }
     call.happened_to("instance-updated", instance);

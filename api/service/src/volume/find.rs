@@ -30,7 +30,9 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
         Kind::Image => return Err(Error::Refused("image volumes are managed by Basalt".into())),
     }
     let (pool, project) = (call.pool(&place.name)?, call.project()?);
-    named(&call.view, (&pool.name, &project), &place.volume, member).cloned()
+    let volume = named(&call.view, (&pool.name, &project), &place.volume, member)?;
+    crate::host_access::check_volume(&call.who, &call.view, volume)?;
+    Ok(volume.clone())
 }
 
 /// Returns the volume of that name on `member`, or on any member if only one has it. What is still being moved is where it

@@ -51,7 +51,7 @@ const permissionWords = (project: string, role: string) => [...(project ? ["proj
 
 function roleFields({ scope, role }: { scope: string; role: string }, required: boolean) {
   const help =
-    scope && role === "operator" ? "Unless the project is restricted, an operator can become root on the members." : "";
+    scope && role === "operator" ? "Unless the project is restricted, its guests can reach the members' networks." : "";
   return [
     { name: "scope", label: "Applies to", options: PROJECTS, placeholder: "The whole server" },
     {
@@ -273,7 +273,7 @@ export const resetUser = onIdentity({
   applies: ({ authentication_method }) => authentication_method === "local",
   initial: () => ({ totp: false }),
   confirm: () => ({
-    text: "The password stops working, and the user's logins end. You get a link with which the user chooses a new one.",
+    text: "The user's password, logins and API tokens stop working. You get a link for choosing a new password.",
   }),
   fields: () => [{ name: "totp", label: "Also remove the second factor" }],
   request: ({ id }, input) => request("post", "/1.0/auth/identities/local/{name}/reset", { name: id }, input),

@@ -1,0 +1,53 @@
+//! Settings with which an instance of an unrestricted project reaches its host.
+
+use super::{devices, lowlevel, restricted};
+use crate::instance::{Config, Devices, Spec};
+use crate::keys::{instance, project};
+use crate::network::NetworkKind;
+use crate::project::Project;
+use crate::{ClusterState, ProjectName, device};
+
+/// Low-level keys that only delay the shutdown of a host.
+const HARMLESS: [&str; 2] = [instance::BOOT_HOST_SHUTDOWN_ACTION.name(), instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name()];
+
+impl ClusterState {
+    /// Names the first key or device that gives access to the host. In a restricted project there is none: what it has
+    /// was allowed by an administrator.
+    pub fn host_access(&self, project: &ProjectName, config: &Config, devices: &Devices) -> Option<String> {
+        let project = self.projects.get(project).filter(|project| !restricted(project))?;
+        if instance::SECURITY_PRIVILEGED.of(config) {
+            return Some(instance::SECURITY_PRIVILEGED.name().to_owned());
+        }
+        if let Some(key) = config.keys().find(|key| lowlevel(self, config, key) && !HARMLESS.contains(&key.as_str())) {
+            return Some(key.clone());
+        }
+        let strictest = Config::from([(project::RESTRICTED.name().to_owned(), true.to_string())]);
+        let confined = Project { config: strictest, ..project.clone() };
+        let (name, _) = devices.iter().find(|(_, properties)| self.is_host_device(&confined, properties))?;
+        Some(format!("device {name:?}"))
+    }
+
+    /// Like [`ClusterState::host_access`], for an instance with its profiles. A setting counts even if a later layer
+    /// overrides it, so that no two harmless changes add up to access.
+    pub fn host_access_of(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
+        self.host_access(project, &spec.config, &spec.devices).or_else(|| {
+            let mut profiles = spec.profiles.iter().filter_map(|name| self.profile_of(project, name));
+            profiles.find_map(|profile| {
+                let setting = self.host_access(project, &profile.config, &profile.devices)?;
+                Some(format!("{setting} of profile {}", profile.name))
+            })
+        })
+    }
+
+    fn is_host_device(&self, confined: &Project, properties: &Config) -> bool {
+        let parsed = device::parse(properties).ok();
+        let nic = parsed.as_ref().and_then(device::Device::nic);
+        match nic.and_then(|nic| self.network_on(&confined.name, nic)) {
+            // A managed bridge may also be named as the `parent`, if the project uses the networks of its owner.
+            Some(network) => {
+                network.kind == NetworkKind::Physical || network.project != self.network_project(&confined.name)
+            }
+            None => devices::check(confined, properties).is_err(),
+        }
+    }
+}
