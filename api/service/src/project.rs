@@ -9,7 +9,7 @@ use basalt_model::keys::{Entry, project};
 use basalt_model::network::NetworkKind;
 use basalt_model::project::Project;
 use basalt_model::quota::{self, Share};
-use basalt_model::restriction::uplink_subnet;
+use basalt_model::restriction::{give_networks, uplink_subnet};
 use basalt_model::{Command, Generation, GroupName, NetworkKey, NetworkName, PoolName, ProjectName, StateView};
 use basalt_port::clock;
 use basalt_types::network::{Put, Rename};
@@ -35,6 +35,8 @@ const FEATURES: [Entry; 5] = [
 const IMAGES: &str = project::FEATURES_IMAGES.name();
 /// The key that keeps a tenant from switching off address filters.
 const FILTERING: &str = project::RESTRICTED_DEVICES_NIC_FILTERING.name();
+/// The key that lists the networks of a tenant.
+const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 
 fn show(call: &Call, project: &Project) -> wire::Project {
     let mut held = call.view.held_by(&project.name);
@@ -176,7 +178,7 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     if project::RESTRICTED.of(&body.config) {
         body.config.entry(FILTERING.to_owned()).or_insert_with(|| "mac".into());
     }
-    let project = Project {
+    let mut project = Project {
         config: config(&call.view, &name, body.config, &basalt_types::Map::new())?,
         description: body.description,
         created_at: clock::now(),
@@ -184,10 +186,11 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         over_traffic: None,
         name: name.clone(),
     };
+    give_networks(&call.view, &mut project);
     if !call.who.full() {
         managed::check(&project.config, &basalt_types::Map::new())?;
     }
-    let warnings = unbounded::warnings(&call.view, &project, None);
+    let warnings = unbounded::warnings(&project, None);
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
     call.happened("project-created", location.clone(), Some(&name));
@@ -201,7 +204,7 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     // Tools that replace the configuration with a file of their own, such as a preseed, do not name what a new project
     // gets by itself. Whoever sends back what it has read names the other features, too.
     let from_file = FEATURES.iter().any(|key| key.name != IMAGES && !config.contains_key(key.name));
-    for key in [IMAGES, FILTERING] {
+    for key in [IMAGES, FILTERING, NETWORKS] {
         if from_file && let Some(own) = project.config.get(key) {
             config.entry(key.to_owned()).or_insert_with(|| own.clone());
         }
@@ -218,11 +221,18 @@ pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
 
 async fn update(call: &Call, present: &Project, description: String, given: basalt_types::Map) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let changed = Project { config: config(&call.view, &present.name, given, &present.config)?, ..present.clone() };
+    let mut changed = Project { config: config(&call.view, &present.name, given, &present.config)?, ..present.clone() };
+    let has_own_networks = |project: &Project| project::FEATURES_NETWORKS.of(&project.config);
+    let keeps_list = changed.config.get(NETWORKS) == present.config.get(NETWORKS);
+    if keeps_list && has_own_networks(&changed) != has_own_networks(present) {
+        // The names were those of other networks.
+        changed.config.remove(NETWORKS);
+    }
+    give_networks(&call.view, &mut changed);
     if !call.who.full() {
         managed::check(&changed.config, &present.config)?;
     }
-    let warnings = unbounded::warnings(&call.view, &changed, Some(present));
+    let warnings = unbounded::warnings(&changed, Some(present));
     let update = ProjectCommand::Update {
         name: changed.name,
         // A project manager must not undo a concurrent change that it has no right to make.

@@ -5,7 +5,10 @@
 //! introduce something forbidden, so there is no way around the restrictions. The API checks who may choose a member or
 //! a group, because that depends on the caller; the scheduler respects [`groups`].
 
+pub mod confinement;
 mod devices;
+mod given_networks;
+mod host;
 mod ids;
 mod imposed;
 mod networks;
@@ -21,6 +24,8 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, GroupName, NetworkName, NodeId, ProfileName, ProjectName};
 
+pub use given_networks::give_networks;
+pub(crate) use given_networks::give_networks_to_all;
 pub use networks::uplink_subnet;
 
 const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
@@ -158,6 +163,7 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     if !restricted(project) {
         return Ok(());
     }
+    confinement::check(state, project)?;
     for profile in profiles(state, project) {
         check_one(
             state,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Outcome, expect_generation, invalid, not_found};
 use crate::change::{Change, Held};
 use crate::command::{ClusterCommand, Init};
-use crate::level::LEVEL_10;
+use crate::level::{LEVEL_10, LEVEL_11};
 use crate::network::NetworkKind;
 use crate::network::check::NORTHBOUND;
 use crate::profile::Profile;
@@ -41,6 +41,10 @@ impl Change for ClusterCommand {
                 state.secrets.acme_challenge = answer.clone();
                 Ok(())
             }
+            ClusterCommand::BeginCaRotation(authority) => super::ca_rotation::begin(state, authority),
+            ClusterCommand::ReportCaRotation { member, progress } => {
+                super::ca_rotation::report(state, *member, progress)
+            }
             ClusterCommand::RaiseFeatureLevel { level } => {
                 let lagging = state.members.values().find(|m| m.announced.feature_level < *level);
                 match lagging {
@@ -49,6 +53,10 @@ impl Change for ClusterCommand {
                         member.name, member.announced.feature_level
                     ))),
                     None => {
+                        if state.feature_level < LEVEL_11 && *level >= LEVEL_11 {
+                            crate::restriction::give_networks_to_all(state);
+                            crate::exposed_keys::remove(state);
+                        }
                         state.feature_level = state.feature_level.max(*level);
                         Ok(())
                     }
@@ -60,6 +68,7 @@ impl Change for ClusterCommand {
     fn feature_level(&self) -> u32 {
         match self {
             ClusterCommand::SetApiCertificate { .. } => 2,
+            ClusterCommand::BeginCaRotation(_) | ClusterCommand::ReportCaRotation { .. } => LEVEL_11,
             ClusterCommand::SetWebCertificate(_) | ClusterCommand::SetAcmeChallenge(_) => LEVEL_10,
             ClusterCommand::Init(_) | ClusterCommand::SetConfig { .. } | ClusterCommand::RaiseFeatureLevel { .. } => 1,
         }

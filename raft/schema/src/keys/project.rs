@@ -6,7 +6,7 @@ use super::check::{
     BLOCK, BOOL, COUNT, DISK_RATE, DOMAINS, ID_RANGES, MANAGED, PATHS, RATE, SIZE, TEXT, number, one_of,
 };
 use super::{Family, Key, OptionalKey, table};
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::limit::DiskRate;
 
 table! {
@@ -59,7 +59,8 @@ table! {
         "The same for IPv6, where an external route counts as one.",
         live, since(LEVEL_10);
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", COUNT, "unlimited",
-        "Sum of limits.processes of its containers, which must all set it.", live;
+        "Sum of limits.processes of its containers, which must all set it. Without this key, each container of a \
+         restricted project has at most 10000.", live;
     LIMITS_SNAPSHOTS: OptionalKey<u64> = "limits.snapshots", COUNT, "unlimited",
         "Maximum number of snapshots of its instances and storage volumes.",
         live, since(LEVEL_10);
@@ -107,10 +108,10 @@ table! {
     RESTRICTED_DEVICES_NIC: Key<&'static str> = "restricted.devices.nic", MANAGED, "managed",
         "Allowed interfaces: none, those on a managed network, or any.", live;
     RESTRICTED_DEVICES_NIC_FILTERING: Key<&'static str> = "restricted.devices.nic.filtering",
-        one_of(&["optional", "mac", "required"]), "optional",
-        "Filters that no interface can switch off. `mac`, which new restricted projects get: security.mac_filtering, \
-         and those for IP addresses on networks that span the cluster. `required`: all of them everywhere; other \
-         bridges then need ipv4.address.",
+        one_of(&["optional", "mac", "required"]), "mac",
+        "Filters that no interface can switch off. `mac`: MAC and IP addresses on managed networks, and MAC addresses on \
+         other bridges. `required`: all of them everywhere; interfaces on bridges that do not span the cluster then need \
+         ipv4.address. `optional`: none, so its guests can take the addresses of others.",
         live, since(LEVEL_10);
     RESTRICTED_DEVICES_NIC_LIMIT: OptionalKey<u64> = "restricted.devices.nic.limit", RATE, "unlimited",
         "Default and maximum for the ingress and egress limits of each interface.",
@@ -135,12 +136,16 @@ table! {
         "The only servers that images may be downloaded from: `HOST` or `HOST:PORT`, comma-separated. They may have \
          private addresses.",
         live, since(LEVEL_10);
-    RESTRICTED_NETWORKS_ACCESS: OptionalKey<String> = "restricted.networks.access", TEXT, "all",
-        "The only networks that may be used: a,b.", live;
+    RESTRICTED_NETWORKS_ACCESS: OptionalKey<String> = "restricted.networks.access", TEXT, "its own networks",
+        "The only networks that may be used: a,b. A project that shares networks gets the default network and those \
+         that it already uses.", live;
+    RESTRICTED_NETWORKS_REACHABLE: OptionalKey<String> = "restricted.networks.reachable", TEXT, "none",
+        "Subnets and projects that its guests may reach besides the internet and each other: `10.0.0.5/32,mirror`.",
+        live, since(LEVEL_11);
     RESTRICTED_NETWORKS_SUBNETS: OptionalKey<String> = "restricted.networks.subnets", TEXT, "all",
         "The only uplink subnets that the project's networks may use for listen addresses, external routes and \
-         subnets without NAT: `UPLINK:192.0.2.0/28`, comma-separated. Routes of interfaces on a bridge must always be \
-         listed, with the name of the bridge.", live, since(LEVEL_9);
+         subnets without NAT: `UPLINK:192.0.2.0/28`, comma-separated. Routes of interfaces on a bridge, and their fixed \
+         addresses on a LAN, must always be listed, with the name of the bridge.", live, since(LEVEL_9);
     RESTRICTED_NETWORKS_UPLINKS: OptionalKey<String> = "restricted.networks.uplinks", TEXT, "",
         "The uplinks that the project's networks may use: a,b.", live;
     RESTRICTED_NETWORKS_ZONES: OptionalKey<String> = "restricted.networks.zones", DOMAINS, "all",

@@ -1,0 +1,72 @@
+//! The shared networks that a restricted project gets if nobody names any.
+//!
+//! They are written into `restricted.networks.access`, so a later change of the default profile neither opens a network
+//! to tenants nor closes one that they use.
+
+use std::collections::BTreeSet;
+
+use super::{NETWORKS, opens_host_interfaces, profiles};
+use crate::instance::Devices;
+use crate::network::own;
+use crate::project::Project;
+use crate::{ClusterState, NetworkKey, NetworkName, ProfileName, ProjectName, device, profile};
+
+/// The network that `basalt init` creates.
+const DEFAULT_NETWORK: &str = "basaltbr0";
+/// An empty list would be an unset key.
+const NO_NETWORK: &str = "none";
+
+/// Sets `restricted.networks.access` of a project that could otherwise use every network of the default project: to the
+/// default network, and to those that the project already uses. Returns whether it did.
+pub fn give_networks(state: &ClusterState, project: &mut Project) -> bool {
+    let shares_networks = !own::has(&project.name, &project.config);
+    let is_listed = project.config.get(NETWORKS).is_some_and(|list| !list.is_empty());
+    // Unrestricted projects may use the interfaces of the host, too.
+    if !shares_networks || is_listed || opens_host_interfaces(project) {
+        return false;
+    }
+    let mut names = in_use(state, project);
+    let default_network = NetworkName::new(DEFAULT_NETWORK).ok().map(NetworkKey::in_default);
+    let has_default_network = default_network.is_some_and(|key| state.networks.contains_key(&key));
+    if has_default_network {
+        names.insert(DEFAULT_NETWORK.to_owned());
+    }
+    if !has_default_network || !profile::has(&project.name, &project.config) {
+        let default_profile = state.profile_of(&ProjectName::default_project(), &ProfileName::default_profile());
+        names.extend(default_profile.into_iter().flat_map(|profile| networks(&profile.devices)));
+    }
+    let list = if names.is_empty() { NO_NETWORK.to_owned() } else { Vec::from_iter(names).join(",") };
+    project.config.insert(NETWORKS.to_owned(), list);
+    true
+}
+
+/// Confines the restricted projects of earlier releases, without taking a network from any instance.
+pub(crate) fn give_networks_to_all(state: &mut ClusterState) {
+    let projects: Vec<Project> = state.projects.values().cloned().collect();
+    for mut project in projects {
+        if give_networks(state, &mut project) {
+            project.generation = project.generation.next();
+            state.projects.insert(project.name.clone(), project);
+        }
+    }
+}
+
+fn in_use(state: &ClusterState, project: &Project) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for profile in profiles(state, project) {
+        names.extend(networks(&profile.devices));
+    }
+    for instance in state.instances.values() {
+        if instance.project == project.name {
+            names.extend(networks(&instance.spec.devices));
+        }
+        if let Some(moving) = instance.placement.moving().filter(|moving| moving.plan.project == project.name) {
+            names.extend(networks(&state.configured_devices(&project.name, &moving.plan.spec)));
+        }
+    }
+    names
+}
+
+fn networks(devices: &Devices) -> impl Iterator<Item = String> {
+    devices.values().filter_map(|properties| Some(device::parse(properties).ok()?.nic()?.network()?.to_string()))
+}
