@@ -1,6 +1,7 @@
 //! Calls every path and verb of the OpenAPI document as every kind of caller. Access must match the document, and a
 //! restricted certificate must neither see objects in other projects nor be able to detect that they exist.
 
+mod leaks;
 mod roles;
 
 use std::collections::BTreeMap;

@@ -173,5 +173,8 @@ async fn secrets_of_peers_are_for_those_who_set_them() {
     let remote = Remote::new(listen(&world, 0).await, true);
     remote.post("/1.0/certificates", json!({"trust_token": token})).await.ok();
     let shown = remote.get("/1.0/network-zones/lab.example?project=mine").await.ok();
+    assert_eq!(shown["config"], json!({}));
+    let viewer = crate::roles::member_of(&world, listen(&world, 0).await, &[(None, "viewer")]).await;
+    let shown = viewer.get("/1.0/network-zones/lab.example").await.ok();
     assert_eq!(shown["config"], json!({"peers.ns.address": "192.0.2.1"}));
 }

@@ -32,7 +32,12 @@ fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
     let missing = || Error::NotFound("Network address set".into());
     let name = SetName::new(name).map_err(|_| missing())?;
     let id = SetKey { project: call.network_project()?, name };
-    call.view.address_sets.get(&id).cloned().ok_or_else(missing)
+    call.view.address_sets.get(&id).filter(|set| is_visible(call, set)).cloned().ok_or_else(missing)
+}
+
+/// Only the rules of its own project can use a set.
+fn is_visible(call: &Call, set: &AddressSet) -> bool {
+    !super::shared::is_foreign(call, &set.project)
 }
 
 fn tag(set: &AddressSet) -> String {
@@ -53,7 +58,7 @@ fn trimmed(addresses: Vec<String>) -> Vec<String> {
 
 pub async fn list(call: Call, filter: Filter) -> Listed<wire::AddressSet> {
     let projects = call.network_projects()?;
-    let sets = call.view.address_sets.values().filter(|set| projects.contains(&set.project));
+    let sets = call.view.address_sets.values().filter(|set| projects.contains(&set.project) && is_visible(&call, set));
     filter.select(sets.map(|set| (url(&set.id()), show(&call, set))))
 }
 

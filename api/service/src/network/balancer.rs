@@ -60,11 +60,21 @@ fn backends(given: Vec<wire::Backend>) -> Result<Vec<Backend>, Error> {
     given.into_iter().enumerate().map(backend).collect()
 }
 
-pub fn find(call: &Call, name: &str, listen: &str) -> Result<(NetworkKey, Balancer), Error> {
+fn find(call: &Call, name: &str, listen: &str) -> Result<(NetworkKey, Balancer), Error> {
     let network = call.network(name)?;
     let missing = || Error::NotFound("Network load balancer".into());
     let listen: IpAddr = listen.parse().map_err(|_| missing())?;
     network.balancers.get(&listen).cloned().map(|balancer| (network.id(), balancer)).ok_or_else(missing)
+}
+
+/// Finds a load balancer that the caller may see.
+pub async fn find_visible(call: &Call, name: &str, listen: &str) -> Result<(NetworkKey, Balancer), Error> {
+    let (network, balancer) = find(call, name, listen)?;
+    let visible = super::shared::balancers(call, &call.network(name)?).await;
+    if visible.iter().all(|other| other.listen != balancer.listen) {
+        return Err(Error::NotFound("Network load balancer".into()));
+    }
+    Ok((network, balancer))
 }
 
 fn path(network: &NetworkKey, listen: IpAddr) -> String {
@@ -81,11 +91,12 @@ fn tag(balancer: &Balancer) -> String {
 
 pub async fn list(call: Call, name: String) -> Listed<wire::Balancer> {
     let network = call.network(&name)?;
-    Ok(network.balancers.iter().map(|(listen, balancer)| (url(&network.id(), *listen), show(balancer))).collect())
+    let balancers = super::shared::balancers(&call, &network).await;
+    Ok(balancers.iter().map(|balancer| (url(&network.id(), balancer.listen), show(balancer))).collect())
 }
 
 pub async fn get(call: Call, name: String, listen: String) -> Shown<wire::Balancer> {
-    let (_, balancer) = find(&call, &name, &listen)?;
+    let (_, balancer) = find_visible(&call, &name, &listen).await?;
     outcome::tagged(show(&balancer), &tag(&balancer))
 }
 
@@ -99,6 +110,7 @@ pub async fn create(call: Call, name: String, body: wire::Balancer) -> Outcome {
         ports: ports(body.ports)?,
         generation: Generation(1),
     };
+    listen::check_cluster_ports(&call, &network, balancer.listen, &of_balancer(&balancer)).await?;
     let location = url(&network, balancer.listen);
     let (source, project) = (path(&network, balancer.listen), network.project.clone());
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen: balancer.listen };

@@ -70,7 +70,7 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
 pub(crate) fn routers(call: &Call, uplink: &Network) -> Vec<Lease> {
     let behind = call.view.networks.values();
     let behind = behind.filter(|n| n.kind == NetworkKind::Ovn && n.uplink() == Some(uplink.id()));
-    let behind = behind.filter(|n| n.project.is_default() || call.who.sees(&n.project));
+    let behind = behind.filter(|n| call.who.sees(&n.project));
     behind
         .flat_map(|n| {
             let addresses = n.router.ipv4.map(IpAddr::V4).into_iter().chain(n.router.ipv6.map(IpAddr::V6));

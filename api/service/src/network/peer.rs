@@ -27,8 +27,17 @@ fn show(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
     }
 }
 
+/// Returns a network with the peerings that the caller may see. Those of a shared one name networks of others.
+fn with_visible_peers(call: &Call, name: &str) -> Result<Network, Error> {
+    let mut network = call.network(name)?;
+    if super::shared::is_foreign(call, &network.project) {
+        network.peers.retain(|_, peer| !super::shared::is_foreign(call, &peer.target.project));
+    }
+    Ok(network)
+}
+
 fn find(call: &Call, name: &str, peer: &str) -> Result<(Network, Peer), Error> {
-    let network = call.network(name)?;
+    let network = with_visible_peers(call, name)?;
     let missing = || Error::NotFound("Network peer".into());
     let peer = PeerName::new(peer).map_err(|_| missing())?;
     let peer = network.peers.get(&peer).cloned().ok_or_else(missing)?;
@@ -61,7 +70,7 @@ fn tag(peer: &Peer) -> String {
 }
 
 pub async fn list(call: Call, name: String) -> Listed<wire::Peer> {
-    let network = call.network(&name)?;
+    let network = with_visible_peers(&call, &name)?;
     Ok(network.peers.values().map(|peer| (url(&network.id(), &peer.name), show(&call, &network, peer))).collect())
 }
 

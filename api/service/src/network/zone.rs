@@ -42,7 +42,21 @@ fn find(call: &Call, name: &str) -> Result<Zone, Error> {
     let missing = || Error::NotFound("Network zone".into());
     let project = call.view.zone_project(&call.project()?);
     let name = ZoneName::new(name).map_err(|_| missing())?;
-    call.view.zones.get(&name).filter(|zone| zone.project == project).cloned().ok_or_else(missing)
+    call.view
+        .zones
+        .get(&name)
+        .filter(|zone| zone.project == project)
+        .map(|zone| visible(call, zone))
+        .ok_or_else(missing)
+}
+
+/// Returns what the caller may see of a zone: of a shared one, only the name.
+fn visible(call: &Call, zone: &Zone) -> Zone {
+    if super::shared::is_foreign(call, &zone.project) {
+        Zone::new(zone.name.clone(), zone.project.clone())
+    } else {
+        zone.clone()
+    }
 }
 
 fn tag(call: &Call, zone: &Zone) -> String {
@@ -56,7 +70,7 @@ fn url(zone: &Zone) -> String {
 pub async fn list(call: Call, filter: Filter) -> Listed<wire::Zone> {
     let projects: BTreeSet<ProjectName> = call.projects()?.iter().map(|p| call.view.zone_project(p)).collect();
     let zones = call.view.zones.values().filter(|zone| projects.contains(&zone.project));
-    filter.select(zones.map(|zone| (url(zone), show(&call, zone))))
+    filter.select(zones.map(|zone| (url(zone), show(&call, &visible(&call, zone)))))
 }
 
 pub async fn get(call: Call, name: String) -> Shown<wire::Zone> {

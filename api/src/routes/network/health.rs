@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Handles `GET /1.0/networks/{name}/load-balancers/{listen}/state`. A member without a southbound database forwards
 /// the request to one that has it.
 async fn get(call: HttpCall, name: String, listen: String) -> Reply {
-    let (network, balancer) = balancer::find(&call, &name, &listen)?;
+    let (network, balancer) = balancer::find_visible(&call, &name, &listen).await?;
     // OVN 23.03 does not check load balancers with an IPv6 address: its monitors are found by ARP.
     if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
         return reply::sync(BalancerState::default());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use basalt_model::{ProjectName, StateView, Version};
+use basalt_model::{NetworkKey, NetworkName, ProjectName, StateView, Version};
 use basalt_service::event::Published;
 use basalt_service::identity::Identity;
 use basalt_service::identity::lease::Lease;
@@ -57,14 +57,18 @@ impl Interest {
     /// Whether one of the listener's projects uses an object of the default project. Events of such images and networks
     /// name no project.
     fn shares(&self, view: &StateView, source: &str) -> bool {
-        let owner: fn(&StateView, &ProjectName) -> ProjectName = if source.starts_with("/1.0/images") {
-            |view, project| view.image_project(project)
-        } else if source.starts_with("/1.0/network") {
-            |view, project| view.network_project(project)
-        } else {
+        let mut projects = self.projects.iter().flatten();
+        if source.starts_with("/1.0/images") {
+            return projects.any(|project| view.image_project(project).is_default());
+        }
+        if !source.starts_with("/1.0/network") {
             return false;
-        };
-        self.projects.iter().flatten().any(|project| owner(view, project).is_default())
+        }
+        // The URLs of forwards and other parts name what belongs to others.
+        let name = source.strip_prefix("/1.0/networks/").and_then(|name| NetworkName::new(name).ok());
+        let network = name.and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
+        projects
+            .any(|project| project.is_default() || network.is_some_and(|found| view.may_use_network(project, found)))
     }
 }
 

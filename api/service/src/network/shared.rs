@@ -1,0 +1,85 @@
+//! What a tenant sees of the networks that it shares with the default project, and of their parts.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use basalt_model::ProjectName;
+use basalt_model::access::Need;
+use basalt_model::keys::bridge;
+use basalt_model::network::Network;
+use basalt_model::network::balance::{Balancer, Forward};
+use basalt_types::Map;
+
+use super::lease;
+use crate::call::Call;
+
+/// The keys of a network that its guests can observe anyway.
+const PUBLIC_KEYS: [&str; 13] = [
+    bridge::BRIDGE_MTU.name(),
+    bridge::BRIDGE_SCOPE.name(),
+    bridge::DNS_DOMAIN.name(),
+    bridge::DNS_NAMESERVERS.name(),
+    bridge::DNS_SEARCH.name(),
+    bridge::IPV4_ADDRESS.name(),
+    bridge::IPV4_DHCP.name(),
+    bridge::IPV4_DHCP_RANGES.name(),
+    bridge::IPV4_NAT.name(),
+    bridge::IPV6_ADDRESS.name(),
+    bridge::IPV6_DHCP.name(),
+    bridge::IPV6_DHCP_STATEFUL.name(),
+    bridge::IPV6_NAT.name(),
+];
+
+/// Whether the caller only shares the objects of `owner`, without any role there.
+pub(super) fn is_foreign(call: &Call, owner: &ProjectName) -> bool {
+    !call.who.may(Need::View, owner)
+}
+
+/// Returns the part of a network's configuration that the caller may see.
+pub(super) fn config(call: &Call, network: &Network, mut config: Map) -> Map {
+    if is_foreign(call, &network.project) {
+        config.retain(|key, _| PUBLIC_KEYS.contains(&key.as_str()));
+    }
+    config
+}
+
+/// Returns the addresses of the caller's instances on a network.
+async fn own_addresses(call: &Call, network: &Network) -> BTreeSet<IpAddr> {
+    let leases = lease::all(call, network).await;
+    let of_instances = leases.iter().filter(|lease| ["static", "dynamic"].contains(&lease.kind.as_str()));
+    of_instances.filter_map(|lease| lease.address.parse().ok()).collect()
+}
+
+/// Returns the forwards of a network that the caller may see. Of a shared network, these are the parts that lead to its
+/// own instances.
+pub(super) async fn forwards(call: &Call, network: &Network) -> Vec<Forward> {
+    let all = network.forwards.values().cloned();
+    if !is_foreign(call, &network.project) {
+        return all.collect();
+    }
+    let own = own_addresses(call, network).await;
+    let own_part = |mut forward: Forward| {
+        forward.ports.retain(|port| own.contains(&port.target_address));
+        if forward.default_target().is_some_and(|target| own.contains(&target)) {
+            return Some(forward);
+        }
+        forward.description.clear();
+        forward.config.clear();
+        (!forward.ports.is_empty()).then_some(forward)
+    };
+    all.filter_map(own_part).collect()
+}
+
+/// Returns the load balancers of a network that the caller may see. Of a shared network, these lead only to its own
+/// instances.
+pub(super) async fn balancers(call: &Call, network: &Network) -> Vec<Balancer> {
+    let all = network.balancers.values().cloned();
+    if !is_foreign(call, &network.project) {
+        return all.collect();
+    }
+    let own = own_addresses(call, network).await;
+    let is_own = |balancer: &Balancer| {
+        !balancer.backends.is_empty() && balancer.backends.iter().all(|backend| own.contains(&backend.target_address))
+    };
+    all.filter(is_own).collect()
+}
