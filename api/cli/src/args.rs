@@ -48,6 +48,11 @@ impl Cli {
         let parsed = program.try_get_matches_from_mut(words).and_then(|matches| {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
+            if cli.selection.names_project
+                && let Some(refusal) = crate::cluster_wide::refusal(&matches)
+            {
+                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, refusal + "\n"));
+            }
             Ok(cli)
         });
         parsed.map_err(|mut error| {

@@ -14,6 +14,7 @@
 //! printed on standard error with their causes and, where one is known, a hint.
 
 mod args;
+mod cluster_wide;
 mod cmd;
 mod complete;
 mod conf;

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use basalt_client::{Client, Path, Tagged};
 use basalt_types::instance::{Instance, Put};
 use basalt_types::{Map, server};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::put_instance::put;
 use crate::cmd::{device, metadata, property, state, trust};
@@ -27,6 +27,8 @@ pub(crate) enum Command {
         /// Get an instance property, such as the description, instead of a key
         #[arg(short, long, conflicts_with = "expanded")]
         property: bool,
+        #[command(flatten)]
+        member: Member,
     },
     /// Set configuration keys of an instance or the server
     Set {
@@ -36,6 +38,8 @@ pub(crate) enum Command {
         /// Set instance properties, such as the description, instead of keys
         #[arg(short, long)]
         property: bool,
+        #[command(flatten)]
+        member: Member,
     },
     /// Unset an instance or server configuration key
     Unset {
@@ -44,6 +48,8 @@ pub(crate) enum Command {
         /// Clear an instance property, such as the description
         #[arg(short, long)]
         property: bool,
+        #[command(flatten)]
+        member: Member,
     },
     /// Print the configuration of an instance or of the server as YAML
     Show {
@@ -51,9 +57,15 @@ pub(crate) enum Command {
         /// Include configuration from profiles
         #[arg(short, long)]
         expanded: bool,
+        #[command(flatten)]
+        member: Member,
     },
     /// Edit the configuration of an instance or of the server as YAML
-    Edit { instance: Option<String> },
+    Edit {
+        instance: Option<String>,
+        #[command(flatten)]
+        member: Member,
+    },
     /// Manage devices of an instance
     #[command(subcommand)]
     Device(device::Command),
@@ -68,6 +80,28 @@ pub(crate) enum Command {
     Trust(trust::Command),
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Member {
+    /// Member whose own server keys, such as core.web_address, are meant [default: the one that answers]
+    #[arg(long, value_name = "MEMBER")]
+    target: Option<String>,
+}
+
+/// Returns the member that a command about the server names.
+fn target(command: &Command) -> Result<Option<&str>> {
+    let (member, names_instance) = match command {
+        Command::Get { words, member, .. } | Command::Unset { words, member, .. } => (member, words.len() == 2),
+        // Keys of the server have a dot, and names have none.
+        Command::Set { words, member, .. } => (member, words.first().is_some_and(|word| !word.contains(['.', '=']))),
+        Command::Show { instance, member, .. } | Command::Edit { instance, member } => (member, instance.is_some()),
+        Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => return Ok(None),
+    };
+    if names_instance && member.target.is_some() {
+        bail!("--target is only for keys of the server: omit it, or move the instance with `basalt move`");
+    }
+    Ok(member.target.as_deref())
+}
+
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let command = match command {
         Command::Trust(command) => return trust::run(context, command).await,
@@ -76,23 +110,23 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Template(command) => return metadata::run_template(context, command).await,
         other => other,
     };
-    let client = context.client()?;
+    let client = context.client()?.at(target(&command)?);
     match command {
         Command::Get { words, property: true, .. } => {
             let (instance, names) = of_instance(&words)?;
             let now = client.instance(instance).await.map_err(state::named(instance))?.value;
             names.iter().try_for_each(|name| property::print(&now, name))
         }
-        Command::Set { words, property: true } => {
+        Command::Set { words, property: true, .. } => {
             let (instance, pairs) = of_instance(&words)?;
             property::set(&client, path(instance), pairs::settings(pairs)?).await
         }
-        Command::Unset { words, property: true } => {
+        Command::Unset { words, property: true, .. } => {
             let (instance, names) = of_instance(&words)?;
             let empty = names.iter().map(|name| (name.clone(), String::new()));
             property::set(&client, path(instance), empty.collect()).await
         }
-        Command::Get { words, expanded, property: false } => {
+        Command::Get { words, expanded, property: false, .. } => {
             let config = match &words[..] {
                 [instance, _] => {
                     let now = client.instance(instance).await.map_err(state::named(instance))?.value;
@@ -103,17 +137,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let key = words.last().map_or("", String::as_str);
             output::line(config.get(key).map_or("", String::as_str))
         }
-        Command::Set { words, property: false } => {
+        Command::Set { words, property: false, .. } => {
             let (instance, pairs) = split(&words)?;
             change(context, &client, instance, |config| config.extend(pairs)).await
         }
-        Command::Unset { words, property: false } => {
+        Command::Unset { words, property: false, .. } => {
             let key = words.last().cloned().unwrap_or_default();
             let instance = (words.len() == 2).then(|| words[0].as_str());
             let found = change(context, &client, instance, |config| config.remove(&key).is_some()).await?;
             if found { Ok(()) } else { bail!("{key} is not set") }
         }
-        Command::Show { instance: Some(name), expanded } => {
+        Command::Show { instance: Some(name), expanded, .. } => {
             let now = client.instance(&name).await.map_err(state::named(&name))?.value;
             if expanded {
                 let shown = Put {
@@ -126,18 +160,18 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&output::yaml(&put(now))?)
         }
         Command::Show { instance: None, .. } => output::print(&output::yaml(&client.server().await?.value.config)?),
-        Command::Edit { instance: Some(name) } => {
+        Command::Edit { instance: Some(name), .. } => {
             let now = client.instance(&name).await.map_err(state::named(&name))?;
             let wanted: Put = crate::edit::edit(&put(now.value.clone()), &now.value, context.editor.as_deref())?;
             client.replace_instance(&name, &wanted, now.etag.as_deref()).await?;
             say_what_waits(context, &client, &now.value, wanted.config.as_ref()).await;
             Ok(())
         }
-        Command::Edit { instance: None } => {
+        Command::Edit { instance: None, .. } => {
             let now = client.server().await?;
             let keys = &now.value.config;
             let wanted: Map = crate::edit::edit(keys, keys, context.editor.as_deref())?;
-            replace_server(&client, wanted, now.etag.as_deref()).await
+            replace_server(context, &client, wanted, now.etag.as_deref()).await
         }
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => {
             unreachable!("handled above")
@@ -168,7 +202,7 @@ async fn change<T>(
         return retried(async || {
             let mut now = client.server().await?;
             let done = change.clone()(&mut now.value.config);
-            replace_server(client, now.value.config, now.etag.as_deref()).await?;
+            replace_server(context, client, now.value.config, now.etag.as_deref()).await?;
             Ok(done)
         })
         .await;
@@ -207,7 +241,10 @@ async fn say_what_waits(context: &Context, client: &Client, before: &Instance, a
     }
 }
 
-async fn replace_server(client: &Client, config: Map, etag: Option<&str>) -> Result<()> {
+async fn replace_server(context: &Context, client: &Client, config: Map, etag: Option<&str>) -> Result<()> {
+    if let Some(project) = context.named_project() {
+        bail!("--project does not limit the server's keys: name an instance, or use `basalt project set {project}`");
+    }
     let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
     Ok(client.replace_server(&server::Put { config }, etag).await?)
 }

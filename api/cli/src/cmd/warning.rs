@@ -49,7 +49,7 @@ pub(super) async fn all(client: &Client) -> Result<Vec<Warning>> {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
-        Command::List { all, output } => list(&client, all, output).await,
+        Command::List { all, output } => list(context, &client, all, output).await,
         Command::Show { uuid } => output::print(&output::yaml(&client.get::<Warning>(path(&uuid)).await?)?),
         Command::Acknowledge { uuids } => {
             let seen = Put { status: "acknowledged".into() };
@@ -60,8 +60,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
         Command::Delete { uuids, all: every } => {
-            let uuids =
-                if every { all(&client).await?.into_iter().map(|warning| warning.uuid).collect() } else { uuids };
+            let uuids = if every {
+                selected(context, &client).await?.into_iter().map(|warning| warning.uuid).collect()
+            } else {
+                uuids
+            };
             for uuid in uuids {
                 client.apply(Method::DELETE, path(&uuid), None::<&()>).await?;
                 context.say(format!("Deleted {uuid}"))?;
@@ -71,8 +74,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-async fn list(client: &Client, every: bool, output: Output) -> Result<()> {
+/// Returns the warnings of the project that `--project` names, or else all.
+async fn selected(context: &Context, client: &Client) -> Result<Vec<Warning>> {
     let mut warnings = all(client).await?;
+    warnings.retain(|warning| context.named_project().is_none_or(|project| warning.project == project));
+    Ok(warnings)
+}
+
+async fn list(context: &Context, client: &Client, every: bool, output: Output) -> Result<()> {
+    let mut warnings = selected(context, client).await?;
     warnings.retain(|warning| every || warning.status == "new");
     warnings.sort_by(|a, b| b.last_seen_at.cmp(&a.last_seen_at));
     output.list(&warnings, || {

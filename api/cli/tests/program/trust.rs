@@ -59,3 +59,23 @@ fn tokens_are_listed_with_scope_and_expiry() {
         serde_json::from_slice(&running.run(&["trust", "list-tokens", "-f", "json"]).stdout).unwrap();
     assert_eq!((&listed[0]["restricted"], &listed[0]["projects"][0]), (&true.into(), &"lab".into()));
 }
+
+#[test]
+fn commands_for_the_whole_cluster_refuse_a_project() {
+    let running = Running::start(true);
+    for line in [
+        "auth token create ci",
+        "auth user create alice",
+        "auth identity create tls/laptop",
+        "web",
+        "cluster evacuate node1",
+        "storage delete default",
+        "config set images.remote_cache_expiry=1",
+    ] {
+        let words: Vec<&str> = line.split(' ').chain(["--project", "acme"]).collect();
+        let refused = running.run(&words);
+        let why = text(&refused.stderr);
+        assert!(!refused.status.success() && why.contains("--project does not limit"), "{line}: {why}");
+    }
+    assert!(["POST", "PUT", "DELETE"].iter().all(|method| !sent(&running.server, method)));
+}
