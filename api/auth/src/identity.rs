@@ -41,7 +41,7 @@ pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
         kind: kind(id.method, certificate, record).into(),
         id: id.id.clone(),
         name: name(view, id),
-        tls_certificate: certificate.map(|known| known.certificate.clone()).unwrap_or_default(),
+        tls_certificate: certificate.map(basalt_service::certificate::shown_pem).unwrap_or_default(),
         ..wire::Identity::default()
     };
     let Some(record) = record else { return shown };
@@ -60,6 +60,8 @@ pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
             shown.expires_at = Some(clock::text(token.expires_at));
             shown.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
             shown.maker = token.maker.as_ref().map(ToString::to_string);
+            let is_refused = |maker: &IdentityId| view.access.rights(maker, &**view, clock::now()).is_none();
+            shown.maker_disabled = token.maker.as_ref().is_some_and(is_refused).then_some(true);
         }
     }
     shown

@@ -38,12 +38,30 @@ pub async fn create(call: Call, body: UserPost) -> Shown<Link> {
     invite(&call, id, false).await
 }
 
-/// Removes a user's password and ends its logins, and returns a link for choosing a new one.
+/// Removes a user's password, ends its logins and deletes its tokens, and returns a link for choosing a new one.
 pub async fn reset(call: Call, name: String, body: UserReset) -> Shown<Link> {
     let id = reach::find(&call, Method::Local, &name)?;
     let link = invite(&call, id.clone(), body.totp).await?;
+    // Only now can no login make another. If this fails, so does the request, and the link is never shown.
+    delete_tokens(&call, &id).await?;
     call.happened("identity-updated", format!("/1.0/auth/identities/{id}"), None);
     Ok(link)
+}
+
+/// Deletes the tokens that a user made, and with them their descendants.
+async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
+    let view = call.latest();
+    let made = view.access.identities.values().filter(|token| token.maker() == Some(user));
+    let tokens: Vec<IdentityId> = made.map(|token| token.id.clone()).collect();
+    for token in tokens {
+        let url = format!("/1.0/auth/identities/{token}");
+        match call.propose(Command::Access(AccessCommand::RemoveIdentity(token))).await {
+            Ok(_) => call.happened("identity-deleted", url, None),
+            Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 async fn invite(call: &Call, user: IdentityId, totp: bool) -> Shown<Link> {

@@ -1,11 +1,13 @@
 //! Trusted certificates, and the tokens for adding one.
 
+mod usable;
+
 use std::collections::BTreeSet;
 
 use basalt_model::access::Need;
 use basalt_model::command::IdentityCommand;
 use basalt_model::identity::{Certificate, CertificateKind, Grant, Token};
-use basalt_model::{Command, Fingerprint, ProjectName, Timestamp, TokenId, keys};
+use basalt_model::{Command, Fingerprint, ProjectName, TokenId, keys};
 use basalt_port::clock;
 use basalt_port::secret::random_secret;
 use basalt_types::certificate as wire;
@@ -23,7 +25,7 @@ use crate::{etag, token};
 fn show(certificate: &Certificate) -> wire::Certificate {
     wire::Certificate {
         fingerprint: certificate.fingerprint.to_string(),
-        certificate: certificate.certificate.clone(),
+        certificate: shown_pem(certificate),
         name: certificate.name.clone(),
         kind: kind_word(certificate.kind).into(),
         restricted: certificate.restricted,
@@ -69,6 +71,15 @@ fn pem(der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(64).filter_map(|l| std::str::from_utf8(l).ok()).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+/// Returns the PEM of a trusted certificate. Release 0.1.0 has stored a key that followed it as part of the same block.
+pub fn shown_pem(certificate: &Certificate) -> String {
+    let der = token::pem_der(&certificate.certificate).unwrap_or_default();
+    match x509_parser::parse_x509_certificate(&der) {
+        Ok((rest, _)) if !rest.is_empty() => pem(&der[..der.len() - rest.len()]),
+        Ok(_) | Err(_) => certificate.certificate.clone(),
+    }
 }
 
 pub async fn list(call: Call) -> Listed<wire::Certificate> {
@@ -131,14 +142,16 @@ fn presented(call: &Call, body: &wire::Post) -> Result<PeerCertificate, Error> {
     checked(shown)
 }
 
-/// Parses a certificate from a request. Some clients send the whole PEM, others only the base64 between its markers.
+/// Parses a certificate from a request. Some clients send a whole PEM file, which may also have the key and a chain;
+/// others send only the base64 between the markers.
 fn given(text: &str) -> Result<PeerCertificate, Error> {
-    let inner: String = text.lines().filter(|l| !l.starts_with("-----")).collect();
-    let der = token::decode_base64(&inner).ok_or_else(|| Error::invalid("certificate", "is not base64"))?;
+    let der = token::pem_der(&basalt_model::pem::certificates(text)).or_else(|| token::decode_base64(text));
+    let der = der.ok_or_else(|| Error::invalid("certificate", "is not base64, and has no PEM certificate"))?;
     checked(PeerCertificate::new(&der))
 }
 
 fn checked(shown: PeerCertificate) -> Result<PeerCertificate, Error> {
+    usable::check(&shown.der).map_err(|why| Error::invalid("certificate", why))?;
     check_certificate(&shown.der).map_err(|why| Error::invalid("certificate", why))?;
     Ok(shown)
 }
@@ -172,8 +185,7 @@ async fn invite(call: Call, body: wire::Post) -> Outcome {
 /// Stores a token for adding a certificate, and returns it with its secret.
 pub async fn add_token(call: &Call, grant: Grant) -> Result<(Token, String), Error> {
     let created_at = clock::now();
-    let expiry = keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&call.view.config);
-    let expires_at = expiry.map_or(Timestamp::NEVER, |seconds| created_at.plus_secs(seconds));
+    let expires_at = created_at.plus_secs(keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&call.view.config));
     let secret = random_secret();
     let made = Token {
         id: TokenId(new_id(call.me())),

@@ -113,6 +113,9 @@ pub struct Identity {
     /// `METHOD/ID` of the identity whose rights limit an API token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maker: Option<String>,
+    /// True if an API token is refused because its maker is disabled or has expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maker_disabled: Option<bool>,
 }
 
 /// `PUT` of an identity; `PATCH` adds the groups. Missing fields are unchanged.

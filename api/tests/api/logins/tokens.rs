@@ -69,3 +69,32 @@ async fn subnets_and_the_expiry_bind_a_token_and_what_it_makes() {
     assert!(refused.unwrap_err().to_string().contains("192.0.2.1"));
     eventually("the token expires", async || brief.get(ME).await.code == 401).await;
 }
+
+#[tokio::test]
+async fn tokens_follow_their_user() {
+    const ALICE: &str = "/1.0/auth/identities/local/alice";
+    let world = World::of(1).await;
+    let admin = world.client();
+    group(&world, "operator").await;
+    let stranger = Caller::stranger(&world, 0).await;
+    let alice = stranger.log_in(invite(&world, "alice", "operator").await).await;
+    let token = bearer(&stranger, &alice.post(TOKENS, json!({"name": "ci"})).await.ok());
+    let child = bearer(&stranger, &token.post(TOKENS, json!({"name": "child"})).await.ok());
+    for (disabled, shown) in [(true, json!(true)), (false, Value::Null)] {
+        admin.patch(ALICE, json!({"disabled": disabled})).await.ok();
+        assert_eq!(admin.get(&format!("{TOKENS}/child")).await.ok()["maker_disabled"], shown);
+    }
+    child.get(ME).await.ok();
+    admin.post(&format!("{ALICE}/reset"), json!({})).await.ok();
+    token.get(ME).await.error(401);
+    child.get(ME).await.error(401);
+    assert_eq!(admin.get(TOKENS).await.ok(), json!([]));
+}
+
+#[tokio::test]
+async fn an_unused_trust_token_expires_after_a_day() {
+    let world = World::of(1).await;
+    crate::access::add_token(&world, json!({"name": "bob", "token": true})).await;
+    let token = world.state().tokens.values().next().unwrap().clone();
+    assert_eq!(token.expires_at, token.created_at.plus_secs(86_400));
+}

@@ -42,7 +42,7 @@ table! {
         "Number of members that hold a copy of each image; -1 for all.", live;
     JOIN_TOKEN_EXPIRY: Key<u64> = "cluster.join_token_expiry", EXPIRY, "3H",
         "How long a join token is valid.", live;
-    MAX_VOTERS: Key<usize> = "cluster.max_voters", number_of(&["3", "5"]), "3",
+    MAX_VOTERS: OptionalKey<usize> = "cluster.max_voters", number_of(&["3", "5"]), "3, or 5 from seven members",
         "Number of voting members in the Raft group.", live;
     MIGRATION_CHANNELS: Key<u8> = "cluster.migration_channels", number(0, 16), "0",
         "Parallel connections for the memory in a live migration with QEMU (multifd). With 0, multifd is used only \
@@ -64,7 +64,7 @@ table! {
     CORE_PROXY_IGNORE_HOSTS: OptionalKey<String> = "core.proxy_ignore_hosts", LINE, "none",
         "Comma-separated hosts, domains, addresses and networks that are reached without the proxy; * for all.", live,
         since(LEVEL_9);
-    CORE_REMOTE_TOKEN_EXPIRY: OptionalKey<u64> = "core.remote_token_expiry", EXPIRY, "none",
+    CORE_REMOTE_TOKEN_EXPIRY: Key<u64> = "core.remote_token_expiry", EXPIRY, "1d",
         "How long a trust token is valid.", live;
     CORE_WEB_URL: OptionalKey<String> = "core.web_url", ORIGIN, "none",
         "Public URL of the web console, for login links and for logins by OpenID Connect.", live, since(LEVEL_10);

@@ -6,6 +6,8 @@ use anyhow::{Result, bail, ensure};
 use basalt_client::{Method, Path, Token};
 use basalt_types::auth::{Current, Identity, IdentityPut, TlsPost};
 use clap::{Args, Subcommand};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::cmd::trust::der_base64;
 use crate::context::Context;
@@ -130,12 +132,25 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
     context.say(format!("Created identity {identity}"))
 }
 
+pub(super) fn state(identity: &Identity) -> &'static str {
+    let expiry = identity.expires_at.as_deref().filter(|time| !output::time(time).is_empty());
+    let expiry = expiry.and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
+    if identity.disabled {
+        "disabled"
+    } else if expiry.is_some_and(|time| time <= OffsetDateTime::now_utc()) {
+        "expired"
+    } else if identity.maker_disabled == Some(true) {
+        "maker disabled"
+    } else {
+        "enabled"
+    }
+}
+
 fn table(identities: &[Identity]) -> Table {
     let mut table = Table::new(["METHOD", "NAME", "TYPE", "ID", "GROUPS", "STATE"]);
     for identity in identities {
         let Identity { authentication_method, name, kind, id, groups, .. } = identity;
-        let state = if identity.disabled { "disabled" } else { "enabled" };
-        table.row([authentication_method, name, kind, id, &groups.join("\n"), state]);
+        table.row([authentication_method, name, kind, id, &groups.join("\n"), state(identity)]);
     }
     table
 }

@@ -62,10 +62,12 @@ fn expiry_text(time: &str) -> String {
 }
 
 fn table(tokens: &[Identity]) -> Table {
-    let mut table = Table::new(["NAME", "GROUPS", "SUBNETS", "EXPIRES AT", "MADE BY"]);
-    for Identity { name, groups, subnets, expires_at, maker, .. } in tokens.iter().cloned() {
+    let mut table = Table::new(["NAME", "GROUPS", "SUBNETS", "EXPIRES AT", "MADE BY", "STATE"]);
+    for token in tokens {
+        let state = super::identity::state(token).to_owned();
+        let Identity { name, groups, subnets, expires_at, maker, .. } = token.clone();
         let (subnets, expiry) = (subnets.unwrap_or_default().join("\n"), expiry_text(&expires_at.unwrap_or_default()));
-        table.row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default()]);
+        table.row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default(), state]);
     }
     table
 }

@@ -19,7 +19,7 @@ pub(crate) enum Command {
         #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
         groups: Vec<String>,
     },
-    /// Remove a user's password and end the user's logins, and print a link for choosing a new password
+    /// Remove a user's password, logins and API tokens, and print a link for choosing a new password
     Reset {
         name: String,
         /// Also remove the second factor

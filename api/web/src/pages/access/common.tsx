@@ -38,9 +38,9 @@ export function placeOf(permission: Schema<"Permission">): string {
 
 export const describe = (permission: Schema<"Permission">) => `${permission.entitlement} on ${placeOf(permission)}`;
 
-export function stateOf({ disabled, has_password, type, expires_at }: Identity) {
+export function stateOf({ disabled, maker_disabled, has_password, type, expires_at }: Identity) {
   const expiry = Date.parse(expires_at ?? "");
-  if (disabled) return "Disabled";
+  if (disabled || maker_disabled) return "Disabled";
   if (expiry > 0 && expiry < Date.now()) return "Expired";
   return has_password === false || type.includes("pending") ? "Invited" : "Active";
 }
