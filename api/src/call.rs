@@ -10,7 +10,7 @@ use basalt_model::instance::Kind;
 use basalt_model::keys::parse::is_true;
 use basalt_model::{NodeId, StateView};
 use basalt_service::call::Parameters;
-use basalt_service::identity::Identity;
+use basalt_service::identity::{Identity, isolation};
 use basalt_service::{Call, bootstrap};
 use http::header::{IF_MATCH, UPGRADE};
 use http::request::Parts;
@@ -136,6 +136,9 @@ impl HttpCall {
         let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|e| Error::invalid("query", e.body_text()))?;
+        if who.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
+            isolation::check(&*api.tasks.cluster).await?;
+        }
         let view = view_for(api, &parts, &mut who, rules.consistency).await?;
         let query = pairs.0.into_iter().filter(|(name, value)| !dialect::means_no_member(&view, name, value)).collect();
         let mut call = HttpCall {

@@ -1,5 +1,6 @@
 //! Callers and their rights.
 
+pub mod isolation;
 pub mod lease;
 pub mod local_login;
 mod rights;

@@ -1,5 +1,6 @@
 //! Streams of restricted clients: who may attach to them, what they show, and when they end.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
@@ -93,6 +94,29 @@ async fn streams_end_with_the_trust() {
         let happened = next(&mut kept).await.unwrap();
         assert!(happened.contains("instance-exec"), "{happened}");
     }
+}
+
+#[tokio::test]
+async fn an_isolated_member_lets_only_its_unix_socket_into_guests() {
+    let world = World::of(1).await;
+    world.create("c1", true).await;
+    let remote = tenant(&world, listen(&world, 0).await, "default").await;
+    world.shared.stale.store(true, Ordering::SeqCst);
+    // During an election, nothing changes.
+    let (_, _, paths) = exec(&remote, &["sleep", "60"]).await;
+    let mut sockets = Vec::new();
+    for path in &paths {
+        sockets.push(remote.websocket(path).await.unwrap());
+    }
+    world.shared.silence.store(30, Ordering::SeqCst);
+    let command = json!({"command": ["true"]});
+    let refused = remote.post("/1.0/instances/c1/exec", command.clone()).await.error(503);
+    assert!(refused.contains("Unix socket"), "{refused}");
+    for socket in &mut sockets {
+        assert_eq!(next(socket).await, None);
+    }
+    remote.get("/1.0/instances").await.ok();
+    assert_eq!(world.client().post("/1.0/instances/c1/exec", command).await.code, 202);
 }
 
 #[tokio::test]

@@ -47,6 +47,8 @@ pub(crate) struct Shared {
     state: Mutex<ClusterState>,
     view: watch::Sender<StateView>,
     pub(crate) stale: AtomicBool,
+    /// Seconds since the last contact with a leader.
+    pub(crate) silence: AtomicU64,
     /// Number of the member that leads.
     pub(crate) leader: AtomicU64,
     /// Outdated state that members see while they are behind.
@@ -117,7 +119,7 @@ impl Cluster for LocalCluster {
             term: 1,
             voters: view.members.keys().copied().collect(),
             learners: Vec::new(),
-            last_contact: Some(Duration::ZERO),
+            last_contact: Some(Duration::from_secs(self.shared.silence.load(Ordering::SeqCst))),
             stale,
             last_log: view.version.0,
             applied: view.version,
@@ -223,6 +225,7 @@ impl World {
             state: Mutex::new(state),
             view,
             stale: AtomicBool::new(false),
+            silence: AtomicU64::new(0),
             leader: AtomicU64::new(1),
             behind: Mutex::default(),
         });

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::local_login::{self, LocalLogin};
-use super::{ForwardedIdentity, Identity, Protocol, Trust};
+use super::{ForwardedIdentity, Identity, Protocol, Trust, isolation};
 
 /// Interval at which a stream checks whether its caller's certificate has expired.
 const EXPIRY: Duration = Duration::from_secs(60);
@@ -34,12 +34,24 @@ impl Lease {
 
     /// Waits until the caller no longer has all the rights that the request was checked with: its identity was removed
     /// or disabled, its login has ended, its credential has expired, or it has lost the need in a project.
+    /// A stream that does more than view also ends when this member can no longer learn of that.
     pub async fn ended(&self) {
         // The state has no credential of callers on the host itself, and untrusted ones have no rights.
         let on_host = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
         if on_host || self.caller.access == Trust::Untrusted {
             return local_login::ended(self.local_login.clone()).await;
         }
+        if matches!(self.need, Need::Nothing | Need::View | Need::Inspect) || self.caller.protocol == Protocol::Cluster
+        {
+            return self.revoked().await;
+        }
+        tokio::select! {
+            () = self.revoked() => {}
+            () = isolation::begun(&*self.cluster) => {}
+        }
+    }
+
+    async fn revoked(&self) {
         let mut view = self.cluster.view();
         if self.granted_for(&view).is_none() {
             // The member that checked the request may be ahead of this one.

@@ -1,0 +1,50 @@
+//! A member without a leader does not learn that access was revoked, so it soon stops letting remote callers into guests.
+
+use std::time::Duration;
+
+use basalt_model::Cluster;
+use tokio::time::{sleep, timeout};
+
+use crate::error::Error;
+
+/// Time without a leader for which the member relies on the rights that it knows.
+const MAX_SILENCE: Duration = Duration::from_secs(30);
+/// Time for an election. A member that has just started, or was the leader, has no recent contact to go by.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+async fn is_isolated(cluster: &dyn Cluster) -> bool {
+    let standing = cluster.standing();
+    if !standing.stale || standing.last_contact.is_some_and(|silence| silence < MAX_SILENCE) {
+        return false;
+    }
+    let confirmed = async {
+        while cluster.linearizable().await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    timeout(ELECTION_TIME, confirmed).await.is_err()
+}
+
+/// Checks that this member can still vouch for the rights of a remote caller.
+///
+/// # Errors
+/// It has had no leader for too long.
+pub async fn check(cluster: &dyn Cluster) -> Result<(), Error> {
+    if is_isolated(cluster).await {
+        return Err(Error::Unavailable(
+            "this member has no contact with a leader, so it cannot check your rights: use another member, or the Unix \
+             socket of this one"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+/// Waits until [`check`] fails.
+pub(super) async fn begun(cluster: &dyn Cluster) {
+    while !is_isolated(cluster).await {
+        sleep(POLL_INTERVAL).await;
+    }
+}
