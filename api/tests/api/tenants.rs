@@ -230,13 +230,11 @@ async fn what_a_disk_quota_does_not_bound_is_named() {
     let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
     client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
     let config = json!({"restricted": "true", "limits.disk": "9GiB"});
-    let limited = client.patch(project, json!({"config": config})).await;
-    assert!(limited.header("warning").contains("limits.disk.pool.default=0"), "{limited:?}");
+    client.patch(project, json!({"config": config})).await.ok();
     let allowed = client.patch(project, json!({"config": {"restricted.snapshots": "allow"}})).await;
     assert!(allowed.header("warning").contains("set limits.snapshots"), "{allowed:?}");
-    assert!(!allowed.header("warning").contains("pool"), "it was said before");
     let made = client.post("/1.0/instances", json!({"name": "c1", "source": {"type": "none"}})).await;
-    assert!(made.header("warning").contains("does not limit containers"), "{made:?}");
+    assert!(made.error(400).contains("a ZFS or Btrfs pool"), "{made:?}");
 }
 
 #[tokio::test]
@@ -254,7 +252,10 @@ async fn backups_from_a_closed_pool_come_back_in_another() {
     let db = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
     client.done(client.post("/1.0/instances", db).await).await;
     client.done(client.post(&format!("{NAS}/backups"), json!({"name": "db"})).await).await;
+    // An earlier release accepted the quota.
+    world.set_level(basalt_model::level::LEVEL_10);
     client.patch("/1.0/projects/default", json!({"config": {"restricted": "true", "limits.disk": "9GiB"}})).await.ok();
+    world.set_level(basalt_model::level::LEVEL_11);
 
     let all = client.get(&format!("{NAS}/backups?recursion=1")).await.ok();
     let id = all.as_array().unwrap().iter().find(|one| one["name"] == "db").unwrap()["id"].as_str().unwrap();

@@ -8,6 +8,7 @@ mod acl;
 mod address;
 mod backup;
 mod backup_target;
+mod ca_rotation;
 mod cluster;
 mod copy;
 mod copy_source;
@@ -83,7 +84,10 @@ impl ClusterState {
             scope => {
                 // Limits apply to the state after the change; a refused change must be undone completely.
                 let before = self.clone();
-                let outcome = change.apply(self).and_then(|()| limits::check(&before, self, &scope));
+                let outcome = change.apply(self).and_then(|()| {
+                    limits::record_retained(&before, self, &scope);
+                    limits::check(&before, self, &scope)
+                });
                 if outcome.is_err() {
                     *self = before;
                 }

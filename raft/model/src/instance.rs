@@ -58,6 +58,17 @@ pub const VM_MEMORY: u64 = 1 << 30;
 pub const VM_HARDWARE: &str = "hardware.json";
 /// Directory with what the TPM of a virtual machine remembers, beside that file.
 pub const VM_TPM: &str = "tpm";
+
+/// Whether a directory of a virtual machine has the state of its TPM. LXD and Incus append the device name.
+pub fn is_tpm_directory(name: &[u8]) -> bool {
+    name.strip_prefix(VM_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
+}
+
+/// Whether a file of a virtual machine has its UEFI variables. It is named after their template, except in LXD 5.0.
+pub fn is_uefi_variables(name: &[u8]) -> bool {
+    name == b"qemu.nvram" || name.starts_with(b"OVMF_VARS") && name.ends_with(b".fd")
+}
+
 /// The share for the agent of a virtual machine, and the CD with the same files. Each start writes them again.
 pub const VM_GENERATED: [&str; 2] = ["config", "agent.iso"];
 

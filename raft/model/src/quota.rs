@@ -13,6 +13,8 @@
 //! make every change that does not add to the excess.
 
 mod memory;
+mod processes;
+mod retained;
 mod stored;
 mod unenforced;
 mod uplink;
@@ -32,6 +34,8 @@ use crate::{ClusterState, NetworkName, PoolName, ProjectName, Rejected, VolumeId
 
 pub use memory::save_limit;
 pub(crate) use memory::{record_size as record_memory_size, with_size as with_memory_size};
+pub use processes::process_limit;
+pub(crate) use retained::{newly_retained, release_retained};
 pub use unenforced::opens_pool;
 
 /// Resources that projects can limit.
@@ -297,7 +301,7 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
     let mut undeclared = Vec::new();
     for instance in instances(state, name) {
         match demand(state, instance, resource) {
-            Demand::Of(amount) => used = used.saturating_add(amount),
+            Demand::Of(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
             Demand::Unset => undeclared.push(open(project, resource, instance, "does not set it")),
             Demand::Relative(what) => undeclared.push(open(project, resource, instance, &format!("sets {what}"))),
         }
@@ -398,11 +402,13 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
         }
         if used > limit.max(tolerated.used) {
             let [limit, used] = resource.texts(limit, used);
-            let (name, advice) = (project.name.as_str(), advice(state, &resource));
+            let name = project.name.as_str();
+            let advice = retained::advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
             return Err(invalid(&resource.key(), why));
         }
     }
+    processes::check(before, state, project)?;
     unenforced::check(before, state, project)
 }
 

@@ -8,6 +8,7 @@ mod stored;
 mod tenants;
 mod traffic;
 mod unenforced;
+mod upgraded;
 
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, ProjectCommand};
 use basalt_model::instance::{Instance, Kind, Spec};

@@ -90,6 +90,7 @@ pub(crate) async fn build(
     let guest = match own {
         Own::Container(chosen) => {
             let container = container::build(ctx, view, instance, &config, chosen).await?;
+            limits.processes = basalt_model::quota::process_limit(view, instance);
             limits.disks =
                 disk_limits::by_disk(view, instance, &container.root.path, &disks, disk_limits::can_throttle())?;
             if !container.privileged {

@@ -5,6 +5,24 @@ use crate::change::Scope;
 use crate::project::Project;
 use crate::{ClusterState, quota, restriction};
 
+/// Records what running virtual machines retain, if a change from `before` has lowered their limits.
+pub(super) fn record_retained(before: &ClusterState, state: &mut ClusterState, scope: &Scope) {
+    let projects: Vec<&Project> = match scope {
+        Scope::One(name) => state.projects.get(name).into_iter().collect(),
+        Scope::Profiles(of) => {
+            state.projects.values().filter(|project| state.profile_project(&project.name) == *of).collect()
+        }
+        Scope::Nothing | Scope::Recovered(_) | Scope::Stored(_) => return,
+    };
+    let lowered: Vec<_> =
+        projects.into_iter().flat_map(|project| quota::newly_retained(before, state, project)).collect();
+    for (id, retained) in lowered {
+        if let Some(mut instance) = state.instances.get_mut(&id) {
+            instance.pending.retained = Some(retained);
+        }
+    }
+}
+
 /// Checks the state against limits and restrictions, after a change from `before`.
 ///
 /// # Errors

@@ -117,6 +117,7 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     let made = report.made || held.is_some_and(|held| held.made);
     let is_new = made && !held.is_some_and(|held| held.made);
     instance.report = Some(Report { made, ..report.clone() });
+    quota::release_retained(&mut instance);
     if !report.phase.runs() && !report.starts_by_itself() {
         super::relocate::ended(&mut instance);
     }

@@ -1,14 +1,13 @@
 //! Keeps a tenant from escaping `limits.disk` through a `dir` pool.
 //!
 //! Such a pool does not limit the root disk of a container, and a filesystem volume only on members with project quotas, which
-//! the state does not record. An administrator accepts that by giving the project a limit for the pool. A project that has no
-//! other kind of pool is not refused either, as it could run no container at all: the API warns instead.
+//! the state does not record. At feature level 10, a limit for the pool opens it, and so does the lack of any other kind.
 
 use std::collections::BTreeMap;
 
-use super::{Resource, hides_pool, stored, volumes};
+use super::{Resource, hides_pool, limits_disks, stored, volumes};
 use crate::instance::Kind;
-use crate::level::LEVEL_10;
+use crate::level::{LEVEL_10, LEVEL_11};
 use crate::pool::{Pool, PoolKind};
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
@@ -17,10 +16,20 @@ use crate::{ClusterState, PoolName, VolumeId, restriction};
 
 /// Whether a project may put new containers and filesystem volumes into a pool.
 pub fn opens_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool {
-    !hides_pool(project, &pool.name) && alternative(state, project, pool).is_none()
+    let is_closed = if state.feature_level >= LEVEL_11 {
+        escapes_quota(project, pool)
+    } else {
+        alternative(state, project, pool).is_some()
+    };
+    !hides_pool(project, &pool.name) && !is_closed
 }
 
-/// Returns a pool that the project has to use instead of this one.
+/// Whether a tenant could store more in a pool than its quota allows.
+fn escapes_quota(project: &Project, pool: &Pool) -> bool {
+    pool.kind == PoolKind::Dir && restriction::restricted(project) && limits_disks(project, &pool.name)
+}
+
+/// Returns a pool that the project has to use instead of this one, at feature level 10.
 fn alternative<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
     let is_set = |resource: Resource| project.config.contains_key(&resource.key());
     let is_closed = state.feature_level >= LEVEL_10
@@ -33,7 +42,40 @@ fn alternative<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> O
 }
 
 /// Refuses the disks that are new in such a pool since `before`. Those that are there keep working, and can change members.
+/// A new quota is refused if it would cover such a disk.
 pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
+    if state.feature_level < LEVEL_11 {
+        return check_at_level_10(before, state, project);
+    }
+    if !state.pools.values().any(|pool| escapes_quota(project, pool)) {
+        return Ok(());
+    }
+    let former = file_systems(before, project);
+    for (place, what) in file_systems(state, project) {
+        let Some(pool) = state.pools.get(&place.1).filter(|pool| escapes_quota(project, pool)) else { continue };
+        let was_limited = before.projects.get(&project.name).is_some_and(|earlier| escapes_quota(earlier, pool));
+        if was_limited && former.contains_key(&place) {
+            continue;
+        }
+        let other =
+            match state.pools.values().find(|other| opens_pool(state, project, other) && other.kind != PoolKind::Dir) {
+                Some(other) => format!("pool {}", other.name),
+                None => "a ZFS or Btrfs pool".to_owned(),
+            };
+        let for_pool = Resource::DiskIn(pool.name.clone()).key();
+        let key = if project.config.contains_key(&for_pool) { for_pool } else { Resource::Disk.key() };
+        let why = format!(
+            "pool {} consists of plain directories, and cannot enforce the size of {what}: use {other}, or leave \
+             project {:?} without this limit",
+            pool.name,
+            project.name.as_str()
+        );
+        return Err(invalid(&key, why));
+    }
+    Ok(())
+}
+
+fn check_at_level_10(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
     let closed = state.pools.values().filter_map(|pool| Some((&pool.name, alternative(state, project, pool)?)));
     let closed: BTreeMap<&PoolName, &PoolName> = closed.collect();
     if closed.is_empty() {

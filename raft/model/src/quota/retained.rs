@@ -1,0 +1,68 @@
+//! Counts the memory and the CPUs that running virtual machines keep after their limits were lowered.
+
+use super::{Demand, Resource, demand, instances};
+use crate::instance::{Instance, Kind, Phase, Retained};
+use crate::level::LEVEL_11;
+use crate::project::Project;
+use crate::{ClusterState, InstanceId};
+
+/// Returns how much of a resource the guest of an instance retains.
+pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
+    match instance.pending.retained {
+        Some(retained) if *resource == Resource::Memory => retained.memory,
+        Some(retained) if *resource == Resource::Cpu => retained.cpus,
+        Some(_) | None => 0,
+    }
+}
+
+/// Returns the virtual machines of a project whose limits were lowered since `before`, with what they retain.
+pub(crate) fn newly_retained(
+    before: &ClusterState,
+    state: &ClusterState,
+    project: &Project,
+) -> Vec<(InstanceId, Retained)> {
+    let is_limited =
+        [Resource::Memory, Resource::Cpu].iter().any(|resource| project.config.contains_key(&resource.key()));
+    if state.feature_level < LEVEL_11 || !is_limited {
+        return Vec::new();
+    }
+    let machines = instances(state, &project.name).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+    machines.filter_map(|instance| Some((instance.id, after_change(before, state, instance)?))).collect()
+}
+
+fn after_change(before: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
+    // A failed request says nothing about the guest.
+    let may_have_guest = |earlier: &&Instance| earlier.may_run() || earlier.phase() == Some(Phase::Failed);
+    let earlier = before.instances.get(&instance.id).filter(may_have_guest)?;
+    let is_lowered = |resource: &Resource| declared(state, instance, resource) < declared(before, earlier, resource);
+    if !is_lowered(&Resource::Memory) && !is_lowered(&Resource::Cpu) {
+        return None;
+    }
+    let most = |resource: &Resource| declared(before, earlier, resource).max(amount(earlier, resource));
+    Some(Retained { memory: most(&Resource::Memory), cpus: most(&Resource::Cpu), start: earlier.run.start })
+}
+
+fn declared(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
+    match demand(state, instance, resource) {
+        Demand::Of(amount) => amount,
+        Demand::Unset | Demand::Relative(_) => 0,
+    }
+}
+
+/// Forgets what a guest has retained, once its owner reports that it has stopped or was replaced.
+pub(crate) fn release_retained(instance: &mut Instance) {
+    let Some(retained) = instance.pending.retained else { return };
+    let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.may_run();
+    let has_succeeded = instance.settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
+    let was_replaced = instance.run.start > retained.start && instance.runs() && has_succeeded;
+    if has_stopped || was_replaced {
+        instance.pending.retained = None;
+    }
+}
+
+/// Returns the end of the refusal for an exceeded limit, if a restart would make room.
+pub(super) fn advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
+    let retains = |instance: &&Instance| amount(instance, resource) > declared(state, instance, resource);
+    let name = &instances(state, &project.name).find(retains)?.name;
+    Some(format!(", counting what {name} had before its limit was lowered: restart or stop it"))
+}
