@@ -6,7 +6,10 @@ mod bed;
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::sync::Arc;
 
+use basalt_agent::guest::files::NodeFiles;
+use basalt_port::files::upload::Upload;
 use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenOptions, SetAttributes};
 use bytes::Bytes;
 
@@ -98,6 +101,55 @@ async fn suite(bed: &Bed, dir: &str) {
     }
     files.remove_dir(bed.tree, &go("d")).await.unwrap();
     assert!(names(bed, dir).await.is_empty());
+}
+
+async fn begin_upload(bed: &Bed, at: &str, text: &str) -> Upload {
+    let files = Arc::new(NodeFiles {
+        cluster: bed.files.cluster.clone(),
+        drivers: bed.files.drivers.clone(),
+        pools: bed.files.pools.clone(),
+    });
+    let upload = Upload::begin(files, bed.tree, path(at), WRITE).await.unwrap();
+    upload.content().write_at(0, Bytes::copy_from_slice(text.as_bytes())).await.unwrap();
+    upload
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_changes_only_the_content_and_only_when_it_is_complete() {
+    let Some(bed) = Bed::fake().await else { return };
+    let work = bed.root.join("work");
+    std::fs::create_dir(&work).unwrap();
+    let owned = SetAttributes { uid: Some(5), gid: Some(6), mode: Some(0o2750), ..SetAttributes::default() };
+    for name in ["/work/plain", "/work/linked", "/work/target"] {
+        write(&bed, name, "old content").await.unwrap();
+        bed.files.set_attributes(bed.tree, path(name), owned).await.unwrap();
+    }
+    std::fs::hard_link(work.join("linked"), work.join("twin")).unwrap();
+    symlink("/work/target", work.join("link")).unwrap();
+    let before = names(&bed, "/work").await;
+    let reader = bed.files.open(bed.tree, path("/work/plain"), READ).await.unwrap();
+    for (named, seen) in
+        [("/work/plain", "/work/plain"), ("/work/linked", "/work/twin"), ("/work/link", "/work/target")]
+    {
+        begin_upload(&bed, named, "fragment").await.discard().await;
+        let mut present = "old content";
+        for text in ["new and longer content", "short"] {
+            let upload = begin_upload(&bed, named, text).await;
+            assert_eq!(read(&bed, seen).await.unwrap(), present);
+            upload.commit(SetAttributes::default()).await.unwrap();
+            present = text;
+            assert_eq!(read(&bed, seen).await.unwrap(), text);
+            let found = stat(&bed, seen).await;
+            assert_eq!((found.uid, found.gid, found.mode), (5, 6, 0o2750), "{named}");
+        }
+    }
+    assert_eq!(reader.read_at(0, 100).await.unwrap(), "old content", "a plain file is replaced at once");
+    assert_eq!(stat(&bed, "/work/link").await.kind, FileKind::Symlink);
+
+    let unknown_owner = SetAttributes { uid: Some(u32::MAX), ..SetAttributes::default() };
+    assert!(begin_upload(&bed, "/work/linked", "refused").await.commit(unknown_owner).await.is_err());
+    assert_eq!(read(&bed, "/work/linked").await.unwrap(), "short");
+    assert_eq!(names(&bed, "/work").await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@
 
 #[cfg(feature = "testing")]
 pub mod fake;
+pub mod upload;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,15 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::PortError;
+
+/// Maximum number of links that are followed for one path, as in the kernel.
+pub const MAX_LINKS: usize = 40;
+
+/// Returns the path that the symbolic link at `link` leads to. `..` stays in it, since the link's directory may itself be
+/// reached through a link.
+pub fn link_destination(link: &Path, target: &Path) -> PathBuf {
+    link.parent().unwrap_or(Path::new("/")).join(target)
+}
 
 /// Whose files a call is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +150,10 @@ pub trait OpenFile: Send + Sync {
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError>;
     /// Waits until all written data is durable.
     async fn sync(&self) -> Result<(), FileError>;
+    /// Whether the file is known to have only one name and no extended attributes, such as an ACL.
+    async fn is_plain(&self) -> bool {
+        false
+    }
 }
 
 /// Directory being listed.

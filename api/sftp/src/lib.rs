@@ -11,6 +11,7 @@
 //! another protocol, ends the session, because the start of the next packet is unknown.
 
 pub mod client;
+mod uploads;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use basalt_port::files::{FileAttributes, FileError, Files, OpenDir, OpenFile, Op
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, WriteHalf};
 
+use self::uploads::Pending;
 use self::wire::{Code, MAX_DATA, MAX_PACKET, Packets, Request};
 
 /// Most files and directories that a session may have open.
@@ -46,32 +48,56 @@ const EXCLUSIVE: u32 = 32;
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o755;
 
-/// Serves one client until it closes its side.
+/// Serves one client until it closes its side, or until `withdrawn` completes. That interrupts no request.
 ///
 /// # Errors
-/// The stream failed, or its data is not SFTP.
-pub async fn serve<S>(stream: S, files: Arc<dyn Files>, tree: Tree) -> io::Result<()>
+/// The stream failed, its data is not SFTP, or the client has lost its access.
+pub async fn serve<S>(
+    stream: S,
+    files: Arc<dyn Files>,
+    tree: Tree,
+    withdrawn: impl Future<Output = ()>,
+) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let (input, output) = tokio::io::split(stream);
     let mut link = Link { input: BufReader::with_capacity(BUFFER, input), output, answers: Packets::default() };
+    let mut session = Session { files, tree, handles: BTreeMap::new(), uploads: BTreeMap::new(), last: 0 };
+    let served = converse(&mut link, &mut session, withdrawn).await;
+    session.discard_uploads().await;
+    served
+}
+
+async fn converse<S>(link: &mut Link<S>, session: &mut Session, withdrawn: impl Future<Output = ()>) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut withdrawn = std::pin::pin!(withdrawn);
     let mut packet = Vec::new();
-    if !link.read(&mut packet).await? {
-        return Ok(());
-    }
-    let version = wire::init(&packet).map_err(bad)?;
-    if version < wire::VERSION {
-        return Err(bad(format!("the client supports only version {version}")));
-    }
-    link.answers.version();
-    let mut session = Session { files, tree, handles: BTreeMap::new(), last: 0 };
-    while link.read(&mut packet).await? {
-        session.answer(&packet, &mut link.answers).await;
+    let mut is_first = true;
+    loop {
+        let has_packet = tokio::select! {
+            biased;
+            () = &mut withdrawn => return Err(io::Error::other("the client no longer has access")),
+            read = link.read(&mut packet) => read?,
+        };
+        if !has_packet {
+            return Ok(());
+        }
+        if is_first {
+            let version = wire::init(&packet).map_err(bad)?;
+            if version < wire::VERSION {
+                return Err(bad(format!("the client supports only version {version}")));
+            }
+            link.answers.version();
+            is_first = false;
+        } else {
+            session.answer(&packet, &mut link.answers).await;
+        }
         // Release the memory that one large request needed.
         packet.shrink_to(BUFFER);
     }
-    Ok(())
 }
 
 fn bad(why: impl ToString) -> io::Error {
@@ -127,6 +153,8 @@ struct Session {
     files: Arc<dyn Files>,
     tree: Tree,
     handles: BTreeMap<u32, Handle>,
+    /// By the handle of their new content.
+    uploads: BTreeMap<u32, Pending>,
     /// Last handle given out.
     last: u32,
 }
@@ -172,6 +200,7 @@ impl Session {
     }
 
     async fn perform(&mut self, id: u32, request: Request<'_>, answers: &mut Packets) -> Answered {
+        self.commit_before(&request).await?;
         match request {
             Request::Open { path, flags, set } => self.open(id, path, options(flags, &set), answers).await,
             Request::OpenDir { path } => self.open_dir(id, path, answers).await,
@@ -179,11 +208,14 @@ impl Session {
             Request::ReadDir { handle } => self.read_dir(id, handle, answers).await,
             Request::Stat { path, follow } => {
                 let found = self.files.stat(self.tree, path, follow).await?;
-                answers.attributes(id, &found);
+                answers.attributes(id, &self.with_new_size(path, found).await?);
                 Ok(())
             }
             Request::HandleStat { handle } => {
-                let found = self.file(handle)?.attributes().await?;
+                let found = match self.uploads.get(&handle) {
+                    Some(pending) => pending.attributes().await?,
+                    None => self.file(handle)?.attributes().await?,
+                };
                 answers.attributes(id, &found);
                 Ok(())
             }
@@ -230,7 +262,10 @@ impl Session {
             }
             Request::Sync { handle } => self.file(handle)?.sync().await?,
             Request::SetStat { path, set } => files.set_attributes(self.tree, path, set).await?,
-            Request::HandleSetStat { handle, set } => self.file(handle)?.set_attributes(set).await?,
+            Request::HandleSetStat { handle, set } => match self.uploads.get(&handle) {
+                Some(pending) => pending.set_attributes(set).await?,
+                None => self.file(handle)?.set_attributes(set).await?,
+            },
             Request::Remove { path } => files.remove_file(self.tree, path).await?,
             Request::Mkdir { path, set } => files.mkdir(self.tree, path, set.mode.unwrap_or(DIR_MODE)).await?,
             Request::Rmdir { path } => files.remove_dir(self.tree, path).await?,
@@ -253,6 +288,10 @@ impl Session {
 
     async fn open(&mut self, id: u32, path: &Path, how: OpenOptions, answers: &mut Packets) -> Answered {
         self.has_space()?;
+        if let Some(pending) = self.begin_upload(path, how).await? {
+            answers.handle(id, self.keep_upload(pending));
+            return Ok(());
+        }
         let reads_only = how == OpenOptions { read: true, ..OpenOptions::default() };
         let opened = match self.files.open(self.tree, path, how).await {
             // As in open(2). Incus's client opens whatever it fetches, and then checks its type.

@@ -74,7 +74,7 @@ impl Client {
         let (stream, server) = tokio::io::duplex(64 * 1024);
         let files: Arc<dyn Files> = files.clone();
         tokio::spawn(async move {
-            let _ = serve(server, files, tree()).await;
+            let _ = serve(server, files, tree(), std::future::pending()).await;
         });
         Client { stream, next: 0 }
     }
@@ -140,6 +140,50 @@ async fn files_are_written_and_read() {
     let stat = client.call(17, &[text("/a")]).await;
     assert_eq!([stat.number(12), stat.number(16), stat.number(20), stat.number(28)], [7, 8, 0o100_755, 2]);
     assert_eq!(client.open("/a", WRITE | CREATE | EXCLUSIVE).await.code(), Code::Failure as u32);
+}
+
+/// Returns a session that has begun to overwrite `/a`, with the handle of that file.
+async fn overwriting(files: &Arc<MemoryFiles>) -> (Client, Vec<u8>) {
+    let mut client = Client::new(files).await;
+    let old = client.open("/a", WRITE | CREATE).await.handle();
+    assert_eq!(client.call(6, &[old.clone(), long(0), text("old content")]).await.code(), 0);
+    assert_eq!(client.call(4, &[old]).await.code(), 0);
+    let handle = client.open("/a", WRITE | CREATE | TRUNCATE).await.handle();
+    assert_eq!(client.call(9, &[text("/a"), [number(4), number(0o640)].concat()]).await.code(), 0);
+    assert_eq!(client.call(6, &[handle.clone(), long(0), text("new")]).await.code(), 0);
+    assert_eq!(files.content("/a").unwrap(), b"old content");
+    (client, handle)
+}
+
+async fn entries(files: &MemoryFiles) -> usize {
+    files.open_dir(tree(), Path::new("/")).await.unwrap().next(10).await.unwrap().len()
+}
+
+#[tokio::test]
+async fn a_session_that_breaks_off_leaves_the_old_file() {
+    let files = Arc::new(MemoryFiles::default());
+    let (mut client, _) = overwriting(&files).await;
+    client.stream.shutdown().await.unwrap();
+    assert_eq!(client.packet().await, None);
+    assert_eq!(files.content("/a").unwrap(), b"old content");
+    assert_eq!(entries(&files).await, 1);
+}
+
+#[tokio::test]
+async fn an_overwritten_file_behaves_as_in_a_file_system() {
+    let files = Arc::new(MemoryFiles::default());
+    let (mut client, handle) = overwriting(&files).await;
+    let stat = client.call(17, &[text("/a")]).await;
+    assert_eq!([stat.number(8), stat.number(20)], [3, 0o100_640]);
+    let reader = client.open("/a", READ).await.handle();
+    assert_eq!(client.call(6, &[handle.clone(), long(3), text("er")]).await.code(), 0);
+    assert_eq!(client.call(5, &[reader, long(0), number(100)]).await.string(0), b"newer");
+    assert_eq!(client.call(4, &[handle]).await.code(), 0);
+
+    let (mut client, handle) = overwriting(&files).await;
+    assert_eq!(client.call(4, &[handle]).await.code(), 0);
+    assert_eq!(files.content("/a").unwrap(), b"new");
+    assert_eq!(entries(&files).await, 1);
 }
 
 #[tokio::test]
@@ -267,7 +311,7 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let files: Arc<dyn Files> = Arc::new(MemoryFiles::default());
-            let mut session = Session { files, tree: tree(), handles: BTreeMap::new(), last: 0 };
+            let mut session = Session { files, tree: tree(), handles: BTreeMap::new(), uploads: BTreeMap::new(), last: 0 };
             for (kind, body) in packets {
                 let mut answers = Packets::default();
                 session.answer(&[&[kind][..], &body].concat(), &mut answers).await;

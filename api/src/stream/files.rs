@@ -1,9 +1,10 @@
 //! Guest files over HTTP (§2.9 of the contract): attributes in headers, content in bodies, and the upgrade to SFTP.
 //!
 //! Responses contain every header in both families, `X-LXD-*` and `X-Incus-*`; requests may use either. Bodies are
-//! streamed: only one piece of a file is in memory. An interrupted upload leaves what had arrived.
+//! streamed: only one piece of a file is in memory. An interrupted upload changes nothing.
 
 mod listing;
+mod upload;
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -15,11 +16,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use basalt_model::BackupTargetName;
 use basalt_port::backup_targets::{BackupTargets, StoredContent, StoredFile};
-use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
+use basalt_port::files::upload::Upload;
+use basalt_port::files::{
+    FileAttributes, FileError, FileKind, Files, MAX_LINKS, OpenFile, OpenOptions, SetAttributes, Tree, link_destination,
+};
 use basalt_service::Spawner;
 use basalt_service::identity::lease::Lease;
 use basalt_types::file_name;
-use futures_util::StreamExt;
 use http::header::{CONNECTION, CONTENT_LENGTH, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use hyper::upgrade::OnUpgrade;
@@ -41,14 +44,33 @@ const MAX_NAMES: usize = 64 << 20;
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o750;
 
+/// What a request reads if its path ends in a symbolic link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Links {
+    /// The link itself, as in LXD and Incus.
+    Keep,
+    /// What the link leads to inside the guest.
+    Follow,
+}
+
+impl Links {
+    /// Converts the query parameter `follow`.
+    pub(crate) fn from_flag(follow: bool) -> Self {
+        if follow { Links::Follow } else { Links::Keep }
+    }
+}
+
 /// Handles `GET` and `HEAD INST/files?path=`.
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
-pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, method: &Method) -> Reply {
+pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: Links, method: &Method) -> Reply {
     let path = checked(path)?;
     let refused = |error| refusal(&path, error);
-    let found = files.stat(tree, &path, false).await.map_err(refused)?;
+    let mut found = files.stat(tree, &path, false).await.map_err(refused)?;
+    if found.kind == FileKind::Symlink && links == Links::Follow {
+        found = files.stat(tree, &path, true).await.map_err(|error| link_refusal(&path, error))?;
+    }
     let body = *method != Method::HEAD;
     let mut response = match found.kind {
         FileKind::Dir if body => reply::sync(names(files.as_ref(), tree, &path, MAX_NAMES).await.map_err(refused)?)?,
@@ -86,9 +108,28 @@ pub(crate) async fn list(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
-pub(crate) async fn get_stored(targets: &dyn BackupTargets, target: &BackupTargetName, id: &str, path: &str) -> Reply {
+pub(crate) async fn get_stored(
+    targets: &dyn BackupTargets,
+    target: &BackupTargetName,
+    id: &str,
+    path: &str,
+    links: Links,
+) -> Reply {
     let path = checked(path)?;
-    let StoredFile { attributes, content } = targets.file(target, id, &path).await.map_err(|e| refusal(&path, e))?;
+    let mut found = targets.file(target, id, &path).await.map_err(|error| refusal(&path, error))?;
+    let mut resolved = path.clone();
+    let mut followed = 0;
+    while links == Links::Follow
+        && let StoredContent::Target(link) = &found.content
+    {
+        if followed == MAX_LINKS {
+            return Err(refusal(&path, FileError::Loop));
+        }
+        followed += 1;
+        resolved = link_destination(&resolved, Path::new(std::ffi::OsStr::from_bytes(link)));
+        found = targets.file(target, id, &resolved).await.map_err(|error| link_refusal(&path, error))?;
+    }
+    let StoredFile { attributes, content } = found;
     let mut response = match content {
         StoredContent::Names(names) => reply::sync(names)?,
         StoredContent::Target(target) => reply::raw("application/octet-stream", target),
@@ -102,7 +143,14 @@ pub(crate) async fn get_stored(targets: &dyn BackupTargets, target: &BackupTarge
 ///
 /// # Errors
 /// The headers are invalid, or the file cannot be written.
-pub(crate) async fn post(files: Arc<dyn Files>, tree: Tree, path: &str, headers: &HeaderMap, body: Body) -> Reply {
+pub(crate) async fn post(
+    spawner: &Spawner,
+    files: Arc<dyn Files>,
+    tree: Tree,
+    path: &str,
+    headers: &HeaderMap,
+    body: Body,
+) -> Reply {
     let path = checked(path)?;
     let set = SetAttributes {
         uid: number(headers, "uid")?,
@@ -120,12 +168,11 @@ pub(crate) async fn post(files: Arc<dyn Files>, tree: Tree, path: &str, headers:
             let how = OpenOptions {
                 write: true,
                 append,
-                truncate: !append,
                 create: Some(set.mode.unwrap_or(FILE_MODE)),
                 ..OpenOptions::default()
             };
-            let file = files.open(tree, &path, how).await.map_err(|e| refusal(&path, e))?;
-            upload(file.as_ref(), &path, set, body).await?;
+            let begun = Upload::begin(files, tree, &path, how).await.map_err(|error| refusal(&path, error))?;
+            upload::receive(spawner, begun, &path, set, body).await?;
         }
         "directory" => make_dir(files.as_ref(), tree, &path, set).await.map_err(|e| refusal(&path, e))?,
         "symlink" => {
@@ -171,17 +218,15 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     files.stat(tree, root, true).await.map_err(|e| refusal(root, e))?;
     let lease = request.extensions_mut().remove::<Lease>();
     spawner.spawn("api sftp", async move {
-        let session =
-            async { basalt_sftp::serve(TokioIo::new(upgrade.await.map_err(io::Error::other)?), files, tree).await };
         let withdrawn = async {
             match lease {
                 Some(lease) => lease.ended().await,
                 None => std::future::pending().await,
             }
         };
-        let served = tokio::select! {
-            served = session => served,
-            () = withdrawn => Err(io::Error::other("the client no longer has access")),
+        let served = match upgrade.await {
+            Ok(stream) => basalt_sftp::serve(TokioIo::new(stream), files, tree, withdrawn).await,
+            Err(error) => Err(io::Error::other(error)),
         };
         if let Err(error) = served {
             tracing::debug!(?tree, %error, "SFTP session failed");
@@ -213,20 +258,6 @@ fn mode(headers: &HeaderMap) -> Result<Option<u32>, Error> {
         Ok(mode) if mode <= 0o177_777 => Ok(Some(mode & 0o7777)),
         Ok(_) | Err(_) => Err(Error::invalid("X-Incus-mode", format!("{text:?} is not an octal mode"))),
     }
-}
-
-async fn upload(file: &dyn OpenFile, path: &Path, set: SetAttributes, body: Body) -> Result<(), Error> {
-    let refused = |error| refusal(path, error);
-    let mut pieces = body.into_data_stream();
-    let mut offset = 0;
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|_| Error::invalid("body", "ended early"))?;
-        let length = piece.len() as u64;
-        file.write_at(offset, piece).await.map_err(refused)?;
-        offset += length;
-    }
-    // Set last, since writing clears set-uid bits. An existing file keeps attributes that are not given.
-    if set == SetAttributes::default() { Ok(()) } else { file.set_attributes(set).await.map_err(refused) }
 }
 
 /// Creates a directory; succeeds if it already exists.
@@ -304,6 +335,14 @@ fn time_text(at: i64) -> String {
     let (date, month) = (at.date(), u8::from(at.month()));
     let (hour, minute, second) = at.to_hms();
     format!("{:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} +0000 UTC", date.year(), date.day())
+}
+
+/// Like [`refusal`], for what the link at `path` leads to.
+fn link_refusal(path: &Path, error: FileError) -> Error {
+    match error {
+        FileError::NotFound => Error::NotFound(format!("Target of the symbolic link {:?}", path.display().to_string())),
+        other => refusal(path, other),
+    }
 }
 
 fn refusal(path: &Path, error: FileError) -> Error {

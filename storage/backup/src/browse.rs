@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use basalt_model::VolumeId;
 use basalt_port::backup_targets::{StoredContent, StoredFile};
-use basalt_port::files::{FileAttributes, FileError, FileKind};
+use basalt_port::files::{FileAttributes, FileError, FileKind, MAX_LINKS};
 use basalt_runtime::chain;
 use basalt_storage::Guid;
 use basalt_storage::catalog::{Content, Entry};
@@ -18,9 +18,6 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::OnceCell;
 
 use crate::repository::{Repository, SavedFiles};
-
-/// Maximum number of links in one path, as in the kernel.
-const MAX_LINKS: usize = 40;
 
 /// A disk that the guest had mounted.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ impl FileServers for Own {
         let (client, server) = tokio::io::duplex(64 * 1024);
         let files: Arc<dyn Files> = self.0.clone();
         tokio::spawn(async move {
-            let _ = serve(server, files, tree).await;
+            let _ = serve(server, files, tree, std::future::pending()).await;
         });
         Ok(Box::new(client))
     }

@@ -18,7 +18,7 @@ pub(crate) fn routes() -> Vec<Route> {
             get,
             "A file, the target of a link, or the names in a directory.",
         )
-        .with(&[Parameter::Path, Parameter::Details])
+        .with(&[Parameter::Path, Parameter::Details, Parameter::Follow])
         .returns_raw(BYTES)
         .lists::<files::Entry>(),
         Route::post("/{name}/files", Access::Projects, Need::Guest, post, "Writes a file, a link or a directory.")
@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
             get_in_snapshot,
             "A file, link or directory in a snapshot.",
         )
-        .with(&[Parameter::Path, Parameter::Details])
+        .with(&[Parameter::Path, Parameter::Details, Parameter::Follow])
         .returns_raw(BYTES)
         .lists::<files::Entry>(),
         Route::get("/{name}/sftp", Access::Projects, Need::Guest, sftp, "The guest's files by SFTP.").upgrades("SFTP"),
@@ -58,7 +58,7 @@ async fn read(call: &HttpCall, tree: Tree) -> Reply {
     if call.flag("details") {
         files::list(port, tree, path).await
     } else {
-        files::get(port, tree, path, &call.method).await
+        files::get(port, tree, path, files::Links::from_flag(call.flag("follow")), &call.method).await
     }
 }
 
@@ -80,8 +80,9 @@ async fn get_in_snapshot(mut call: HttpCall, name: String, snapshot: String) -> 
 async fn post(mut call: HttpCall, name: String) -> Reply {
     let instance = call.local_instance(&name).await?;
     let body = call.request.take()?.into_body();
+    let tree = Tree::Instance(instance.id);
     let answer =
-        files::post(call.ports.files.clone(), Tree::Instance(instance.id), path(&call)?, &call.headers, body).await?;
+        files::post(&call.tasks.spawner, call.ports.files.clone(), tree, path(&call)?, &call.headers, body).await?;
     happened(&call, "instance-file-pushed", &name);
     Ok(answer)
 }

@@ -1,4 +1,5 @@
 use basalt_port::files::fake::MemoryFiles;
+use futures_util::{FutureExt, StreamExt};
 
 use super::*;
 use crate::error::HttpError;
@@ -16,7 +17,8 @@ async fn bytes(response: Response) -> Vec<u8> {
 }
 
 async fn put(files: &Arc<MemoryFiles>, path: &str, given: &[(&'static str, &str)], body: &str) -> Reply {
-    post(files.clone(), tree(), path, &headers(given), Body::from(body.to_owned())).await
+    let spawner = Spawner::new(tokio_util::sync::CancellationToken::new());
+    post(&spawner, files.clone(), tree(), path, &headers(given), Body::from(body.to_owned())).await
 }
 
 #[tokio::test]
@@ -25,7 +27,7 @@ async fn a_file_goes_there_and_back() {
     let given = [("x-lxd-uid", "5"), ("x-incus-gid", "6"), ("x-lxd-mode", "0640")];
     assert_eq!(put(&files, "/a", &given, "hello").await.unwrap().status(), StatusCode::OK);
     put(&files, "/a", &[("x-lxd-write", "append")], " world").await.unwrap();
-    let answer = get(files.clone(), tree(), "/a", &Method::GET).await.unwrap();
+    let answer = get(files.clone(), tree(), "/a", Links::Keep, &Method::GET).await.unwrap();
     for family in ["x-lxd", "x-incus"] {
         let header = |name: &str| answer.headers()[format!("{family}-{name}")].to_str().unwrap().to_owned();
         let said = ["uid", "gid", "mode", "type", "modified"].map(header);
@@ -33,14 +35,35 @@ async fn a_file_goes_there_and_back() {
     }
     assert_eq!(answer.headers()[CONTENT_LENGTH], "11");
     assert_eq!(bytes(answer).await, b"hello world");
-    let head = get(files.clone(), tree(), "/a", &Method::HEAD).await.unwrap();
+    let head = get(files.clone(), tree(), "/a", Links::Keep, &Method::HEAD).await.unwrap();
     assert_eq!(head.headers()[CONTENT_LENGTH], "11");
     assert!(bytes(head).await.is_empty());
     // Without headers, attributes stay and the content is replaced.
     put(&files, "/a", &[], "x").await.unwrap();
-    let again = get(files.clone(), tree(), "/a", &Method::GET).await.unwrap();
+    let again = get(files.clone(), tree(), "/a", Links::Keep, &Method::GET).await.unwrap();
     assert_eq!(again.headers()["x-lxd-mode"], "0640");
     assert_eq!(bytes(again).await, b"x");
+}
+
+#[tokio::test]
+async fn an_aborted_upload_changes_nothing() {
+    let files = Arc::new(MemoryFiles::default());
+    put(&files, "/old", &[], "old content").await.unwrap();
+    for (path, write) in [("/old", "overwrite"), ("/old", "append"), ("/new", "overwrite")] {
+        // The body fails, or the request is dropped while it waits for more.
+        for is_dropped in [false, true] {
+            let spawner = Spawner::new(tokio_util::sync::CancellationToken::new());
+            let pieces = futures_util::stream::iter([Ok("fragment"), Err(io::Error::other("reset"))]);
+            let pieces = pieces.take(if is_dropped { 1 } else { 2 }).chain(futures_util::stream::pending());
+            let given = headers(&[("x-incus-write", write)]);
+            let request = post(&spawner, files.clone(), tree(), path, &given, Body::from_stream(pieces));
+            let answer = request.now_or_never();
+            assert_eq!(answer.map(|answer| answer.is_err()), (!is_dropped).then_some(true));
+            spawner.drained().await;
+            assert_eq!(files.content("/old").unwrap(), b"old content");
+            assert_eq!(names(files.as_ref(), tree(), Path::new("/"), 1000).await.unwrap(), ["old"]);
+        }
+    }
 }
 
 #[tokio::test]
@@ -48,7 +71,7 @@ async fn large_files_stream_whole() {
     let files = Arc::new(MemoryFiles::default());
     let large = "0123456789abcdef".repeat(CHUNK / 8);
     put(&files, "/large", &[], &large).await.unwrap();
-    let answer = get(files, tree(), "/large", &Method::GET).await.unwrap();
+    let answer = get(files, tree(), "/large", Links::Keep, &Method::GET).await.unwrap();
     assert_eq!(bytes(answer).await, large.as_bytes());
 }
 
@@ -59,7 +82,7 @@ async fn directories_and_links() {
     put(&files, "/d", &[("x-incus-type", "directory"), ("x-incus-uid", "3")], "").await.unwrap();
     put(&files, "/d/l", &[("x-lxd-type", "symlink")], "/target").await.unwrap();
     put(&files, "/d/f", &[], "").await.unwrap();
-    let dir = get(files.clone(), tree(), "/d", &Method::GET).await.unwrap();
+    let dir = get(files.clone(), tree(), "/d", Links::Keep, &Method::GET).await.unwrap();
     assert_eq!(
         [&dir.headers()["x-lxd-type"], &dir.headers()["x-lxd-mode"], &dir.headers()["x-lxd-uid"]],
         ["directory", "0750", "3"]
@@ -73,7 +96,7 @@ async fn directories_and_links() {
         ["file", "0644", "l", "symlink"]
     );
     assert!(list(files.clone(), tree(), "/d/missing").await.is_err());
-    let link = get(files.clone(), tree(), "/d/l", &Method::GET).await.unwrap();
+    let link = get(files.clone(), tree(), "/d/l", Links::Keep, &Method::GET).await.unwrap();
     assert_eq!(link.headers()["x-incus-type"], "symlink");
     assert_eq!(bytes(link).await, b"/target");
     assert_eq!(delete(files.clone(), tree(), "/d").await.unwrap_err().code(), StatusCode::BAD_REQUEST);
@@ -125,7 +148,7 @@ async fn what_makes_no_sense_is_refused() {
     }
     // The whole mode from `stat` is accepted; the file type in it is ignored.
     put(&files, "/whole", &[("x-lxd-mode", "0100640")], "").await.unwrap();
-    let whole = get(files.clone(), tree(), "/whole", &Method::GET).await.unwrap();
+    let whole = get(files.clone(), tree(), "/whole", Links::Keep, &Method::GET).await.unwrap();
     assert_eq!(whole.headers()["x-lxd-mode"], "0640");
     assert_eq!(put(&files, "", &[], "").await.unwrap_err().code(), StatusCode::BAD_REQUEST);
     assert_eq!(put(&files, "/none/a", &[], "").await.unwrap_err().code(), StatusCode::NOT_FOUND);

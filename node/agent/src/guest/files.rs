@@ -288,6 +288,17 @@ impl OpenFile for Opened {
         let file = Arc::clone(&self.file);
         blocking("sync a guest's file", move || file.sync_all()).await
     }
+
+    async fn is_plain(&self) -> bool {
+        let file = Arc::clone(&self.file);
+        let root = Arc::clone(&self.root);
+        let examine = move || {
+            let node = Node::of_file(&file)?;
+            // No new file could get an owner that is not in the guest's id map.
+            Ok(root.owned(&node).is_ok() && node.attributes().links == 1 && node.xattrs()?.is_empty())
+        };
+        blocking("look at a guest's file", examine).await.unwrap_or(false)
+    }
 }
 
 /// An open directory listing.

@@ -54,6 +54,10 @@ impl OpenFile for Kept {
     async fn sync(&self) -> Result<(), FileError> {
         self.file.sync().await
     }
+
+    async fn is_plain(&self) -> bool {
+        self.file.is_plain().await
+    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
     const FILES: &str = "/{kind}/{volume}/files";
     vec![
         Route::get(FILES, OWNER, Need::Guest, get, "A file, the target of a link, or the names in a directory.")
-            .with(&[Parameter::Path])
+            .with(&[Parameter::Path, Parameter::Follow])
             .returns_raw(BYTES)
             .returns::<Vec<String>>(),
         Route::post(FILES, OWNER, Need::Guest, post, "Writes a file, a link or a directory.")
@@ -35,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
             get,
             "A file, link or directory in a snapshot.",
         )
-        .with(&[Parameter::Path])
+        .with(&[Parameter::Path, Parameter::Follow])
         .returns_raw(BYTES)
         .returns::<Vec<String>>(),
         Route::get("/{kind}/{volume}/sftp", OWNER, Need::Guest, sftp, "The volume's files by SFTP.").upgrades("SFTP"),
@@ -56,7 +56,8 @@ async fn get(mut call: HttpCall, place: Place) -> Reply {
         "" => Tree::Volume(volume.id),
         snapshot => Tree::Snapshot(volume.id, find::existing(&call, &volume, snapshot)?.id),
     };
-    let answer = files::get(call.ports.files.clone(), tree, path(&call)?, &call.method).await?;
+    let links = files::Links::from_flag(call.flag("follow"));
+    let answer = files::get(call.ports.files.clone(), tree, path(&call)?, links, &call.method).await?;
     happened(&call, "storage-volume-file-retrieved", &volume);
     Ok(answer)
 }
@@ -64,7 +65,8 @@ async fn get(mut call: HttpCall, place: Place) -> Reply {
 async fn post(mut call: HttpCall, place: Place) -> Reply {
     let volume = find::with_files(&mut call, &place).await?;
     let (tree, body) = (Tree::Volume(volume.id), call.request.take()?.into_body());
-    let answer = files::post(call.ports.files.clone(), tree, path(&call)?, &call.headers, body).await?;
+    let answer =
+        files::post(&call.tasks.spawner, call.ports.files.clone(), tree, path(&call)?, &call.headers, body).await?;
     happened(&call, "storage-volume-file-pushed", &volume);
     Ok(answer)
 }

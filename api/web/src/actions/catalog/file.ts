@@ -24,7 +24,12 @@ export const uploadFile = action({
   initial: () => ({ file: null, name: "" }),
   fields: () => [
     { name: "file", label: "File", required: true },
-    { name: "name", label: "Name in the guest", placeholder: "Unchanged", help: "A file of that name is overwritten." },
+    {
+      name: "name",
+      label: "Name in the guest",
+      placeholder: "Unchanged",
+      help: "A file of that name is replaced once the upload is complete.",
+    },
   ],
   request: (directory, { file, name }) =>
     request("post", FILES, params(directory, joinPath(directory.path, name || (file?.name ?? ""))), file ?? new Blob()),

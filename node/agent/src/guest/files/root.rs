@@ -7,16 +7,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
-use basalt_port::files::{OpenOptions, SetAttributes};
+use basalt_port::files::{MAX_LINKS, OpenOptions, SetAttributes, link_destination};
 use basalt_storage::TreeView;
 use basalt_storage::confined::{Chroot, Directory, Listing, Node, NodeKind};
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::owner::{Ids, Owners};
-
-/// Maximum number of links that one open follows in its last component, as in the kernel.
-const MAX_LINKS: usize = 40;
 
 /// File systems that store files, by their magic numbers in statfs(2). Others are interfaces to a kernel, on which the
 /// host has more rights than the guest: their files are never opened or changed.
@@ -139,7 +136,7 @@ impl Root {
                     }
                     // The name is a dangling link, or another process created the file first.
                     match directory.entry(&name).and_then(|node| node.target()) {
-                        Ok(target) => path = path.parent().unwrap_or(Path::new("/")).join(target),
+                        Ok(target) => path = link_destination(&path, &target),
                         Err(_) => continue,
                     }
                 }

@@ -1,0 +1,209 @@
+//! Writes a guest's file so that its old content stays until the new content is complete.
+//!
+//! ```text
+//!   begin --> temporary file beside the target --> commit --+--> rename, if nobody could tell the two files apart
+//!                              '--> discard                 '--> copy into the existing file
+//! ```
+//! A rename would detach hard links and drop ACLs and security labels, and it cannot replace a mount point. Such files,
+//! and all for which that is unknown, keep their inode. If that copy fails, the complete temporary file is kept.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{FileError, FileKind, Files, MAX_LINKS, OpenFile, OpenOptions, SetAttributes, Tree, link_destination};
+use crate::secret::random_secret;
+
+/// Start of the names of temporary files.
+const TEMPORARY_PREFIX: &str = ".basalt-upload-";
+/// Has the temporary file if the target is writable, but its directory is not.
+const FALLBACK_DIRECTORY: &str = "/tmp";
+/// Bytes that are copied at once.
+const COPY_SIZE: usize = 1 << 20;
+
+/// New content of a file, which the guest does not see yet. It must be committed or discarded.
+pub struct Upload {
+    files: Arc<dyn Files>,
+    tree: Tree,
+    /// Has no link in its last component.
+    path: PathBuf,
+    options: OpenOptions,
+    existing: Option<Arc<dyn OpenFile>>,
+    temporary_path: PathBuf,
+    temporary: Arc<dyn OpenFile>,
+}
+
+impl std::fmt::Debug for Upload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Upload").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+impl Upload {
+    /// Starts to replace a file, or with `options.append` to extend it. A link at `path` is followed.
+    ///
+    /// # Errors
+    /// The file could not be opened with these options, or there is no place for the temporary file.
+    pub async fn begin(
+        files: Arc<dyn Files>,
+        tree: Tree,
+        path: &Path,
+        options: OpenOptions,
+    ) -> Result<Self, FileError> {
+        let (path, exists) = follow_links(&*files, tree, path).await?;
+        let existing = if exists || options.create.is_none() {
+            let unchanged = OpenOptions { truncate: false, create: None, ..options };
+            Some(files.open(tree, &path, unchanged).await?)
+        } else {
+            None
+        };
+        let name = format!("{TEMPORARY_PREFIX}{}", &random_secret()[..16]);
+        let private =
+            OpenOptions { read: true, write: true, create: Some(0o600), exclusive: true, ..OpenOptions::default() };
+        let mut temporary_path = path.with_file_name(&name);
+        let temporary = match files.open(tree, &temporary_path, private).await {
+            Err(error @ (FileError::Permission | FileError::ReadOnly | FileError::NotFound)) if exists => {
+                temporary_path = Path::new(FALLBACK_DIRECTORY).join(&name);
+                files.open(tree, &temporary_path, private).await.map_err(|_| error)?
+            }
+            opened => opened?,
+        };
+        Ok(Upload { files, tree, path, options, existing, temporary_path, temporary })
+    }
+
+    /// Returns the file that takes the new content.
+    pub fn content(&self) -> &Arc<dyn OpenFile> {
+        &self.temporary
+    }
+
+    /// Returns the file that the guest still sees, if there is one.
+    pub fn existing(&self) -> Option<&Arc<dyn OpenFile>> {
+        self.existing.as_ref()
+    }
+
+    /// Removes the temporary file.
+    pub async fn discard(&self) {
+        // This fails only if the guest has removed the file, or has become unreachable.
+        let _ = self.files.remove_file(self.tree, &self.temporary_path).await;
+    }
+
+    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `set` lacks.
+    ///
+    /// # Errors
+    /// The file is unchanged, unless the error names the temporary file.
+    pub async fn commit(&self, set: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
+        // Attributes that are refused must be refused before the file changes.
+        if let Err(error) = self.check_owner(set).await {
+            self.discard().await;
+            return Err(error);
+        }
+        let Some(existing) = &self.existing else {
+            let renamed = self.rename(SetAttributes { mode: set.mode.or(self.options.create), ..set }).await;
+            if renamed.is_err() {
+                self.discard().await;
+            }
+            return renamed.map(|()| Arc::clone(&self.temporary));
+        };
+        let is_replaceable = !self.options.append && existing.is_plain().await && self.temporary.is_plain().await;
+        if is_replaceable && self.replace(&**existing, set).await.is_ok() {
+            return Ok(Arc::clone(&self.temporary));
+        }
+        self.copy_into(&**existing).await?;
+        self.discard().await;
+        // Set last, since writing clears set-uid bits.
+        if set != SetAttributes::default() {
+            existing.set_attributes(set).await?;
+        }
+        Ok(Arc::clone(existing))
+    }
+
+    async fn check_owner(&self, set: SetAttributes) -> Result<(), FileError> {
+        if self.existing.is_none() || (set.uid.is_none() && set.gid.is_none()) {
+            return Ok(());
+        }
+        self.temporary.set_attributes(SetAttributes { uid: set.uid, gid: set.gid, ..SetAttributes::default() }).await
+    }
+
+    async fn replace(&self, existing: &dyn OpenFile, set: SetAttributes) -> Result<(), FileError> {
+        let old = existing.attributes().await?;
+        // These come before `set`, so that a new owner clears the set-uid bits, as it would on the old file.
+        let kept =
+            SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
+        self.temporary.set_attributes(kept).await?;
+        // Otherwise a power cut could leave the name with neither content.
+        self.temporary.sync().await?;
+        self.rename(set).await
+    }
+
+    async fn rename(&self, set: SetAttributes) -> Result<(), FileError> {
+        self.temporary.set_attributes(set).await?;
+        self.files.rename(self.tree, &self.temporary_path, &self.path, true).await
+    }
+
+    async fn copy_into(&self, existing: &dyn OpenFile) -> Result<(), FileError> {
+        let (old_size, new_size) = match self.extend(existing).await {
+            Ok(sizes) => sizes,
+            Err(error) => {
+                self.discard().await;
+                return Err(error);
+            }
+        };
+        if self.options.append {
+            return Ok(());
+        }
+        let overwrite = async {
+            self.copy(existing, 0, old_size.min(new_size)).await?;
+            if new_size < old_size { truncate(existing, new_size).await } else { Ok(()) }
+        };
+        overwrite.await.map_err(|error| {
+            let complete = self.temporary_path.display();
+            FileError::Other(format!("{error}: the file is incomplete; restore it from {complete} in the guest"))
+        })
+    }
+
+    /// Writes the part beyond the old end. It comes first, since it needs space and can be undone. Returns both sizes.
+    async fn extend(&self, existing: &dyn OpenFile) -> Result<(u64, u64), FileError> {
+        let old_size = existing.attributes().await?.size;
+        let new_size = self.temporary.attributes().await?.size;
+        let start = if self.options.append { 0 } else { old_size };
+        if let Err(error) = self.copy(existing, start, new_size).await {
+            truncate(existing, old_size).await?;
+            return Err(error);
+        }
+        Ok((old_size, new_size))
+    }
+
+    async fn copy(&self, to: &dyn OpenFile, start: u64, end: u64) -> Result<(), FileError> {
+        let mut offset = start;
+        while offset < end {
+            let length = usize::try_from(end - offset).unwrap_or(usize::MAX).min(COPY_SIZE);
+            let piece = self.temporary.read_at(offset, length).await?;
+            if piece.is_empty() {
+                return Err(FileError::Other("the guest has changed the temporary file".into()));
+            }
+            let next = offset + piece.len() as u64;
+            to.write_at(offset, piece).await?;
+            offset = next;
+        }
+        Ok(())
+    }
+}
+
+async fn truncate(file: &dyn OpenFile, size: u64) -> Result<(), FileError> {
+    file.set_attributes(SetAttributes { size: Some(size), ..SetAttributes::default() }).await
+}
+
+/// Returns where the links in the last component of `path` lead, and whether anything is there.
+async fn follow_links(files: &dyn Files, tree: Tree, path: &Path) -> Result<(PathBuf, bool), FileError> {
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        match files.stat(tree, &path, false).await {
+            Ok(found) if found.kind == FileKind::Symlink => {
+                path = link_destination(&path, &files.readlink(tree, &path).await?);
+            }
+            Ok(_) => return Ok((path, true)),
+            Err(FileError::NotFound) => return Ok((path, false)),
+            Err(error) => return Err(error),
+        }
+    }
+    Err(FileError::Loop)
+}

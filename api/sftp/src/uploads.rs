@@ -1,0 +1,122 @@
+//! Files that a client overwrites. Their old content stays until the client closes them, so a session that breaks off
+//! changes nothing.
+//!
+//! SFTP has no request for that, and `sshfs` expects a file system. So the session itself sees the new size, and any
+//! request that could tell the difference commits the upload first. The handle then writes to the file directly.
+
+use std::path::{Path, PathBuf};
+
+use basalt_port::files::upload::Upload;
+use basalt_port::files::{FileAttributes, FileError, FileKind, OpenOptions, SetAttributes};
+
+use crate::wire::Request;
+use crate::{Handle, Session, canonical};
+
+/// An upload that is not committed yet.
+pub(crate) struct Pending {
+    /// As the client has named it, in canonical form.
+    path: PathBuf,
+    upload: Upload,
+    is_written: bool,
+}
+
+impl Session {
+    /// Starts an upload, if opening the file would destroy its content.
+    pub(crate) async fn begin_upload(&self, path: &Path, how: OpenOptions) -> Result<Option<Pending>, FileError> {
+        if !how.write || !how.truncate || how.append || how.exclusive {
+            return Ok(None);
+        }
+        let found = self.files.stat(self.tree, path, true).await;
+        if !found.is_ok_and(|found| found.kind == FileKind::File && found.size > 0) {
+            return Ok(None);
+        }
+        let upload = Upload::begin(self.files.clone(), self.tree, path, OpenOptions { create: None, ..how }).await?;
+        Ok(Some(Pending { path: canonical(path), upload, is_written: false }))
+    }
+
+    /// Returns the handle for the new content of an upload.
+    pub(crate) fn keep_upload(&mut self, pending: Pending) -> u32 {
+        let handle = self.keep(Handle::File(pending.upload.content().clone()));
+        self.uploads.insert(handle, pending);
+        handle
+    }
+
+    /// Commits the uploads that a request completes, or whose result it depends on.
+    pub(crate) async fn commit_before(&mut self, request: &Request<'_>) -> Result<(), FileError> {
+        if let Request::Write { handle, .. } = request
+            && let Some(pending) = self.uploads.get_mut(handle)
+        {
+            pending.is_written = true;
+        }
+        let affected = self.uploads.iter().filter(|(handle, pending)| pending.ends_with(**handle, request));
+        let affected: Vec<u32> = affected.map(|(handle, _)| *handle).collect();
+        for handle in affected {
+            let Some(pending) = self.uploads.remove(&handle) else { continue };
+            // After a failure, further writes must not seem to succeed.
+            self.handles.remove(&handle);
+            let file = pending.upload.commit(SetAttributes::default()).await?;
+            self.handles.insert(handle, Handle::File(file));
+        }
+        Ok(())
+    }
+
+    /// Returns the attributes that a file has for this session.
+    pub(crate) async fn with_new_size(&self, path: &Path, found: FileAttributes) -> Result<FileAttributes, FileError> {
+        let pending = self.uploads.values().find(|pending| pending.path == canonical(path));
+        match pending {
+            Some(pending) if found.kind == FileKind::File => pending.attributes().await,
+            Some(_) | None => Ok(found),
+        }
+    }
+
+    /// Removes what the client has not completed.
+    pub(crate) async fn discard_uploads(&mut self) {
+        for pending in std::mem::take(&mut self.uploads).into_values() {
+            pending.upload.discard().await;
+        }
+    }
+}
+
+impl Pending {
+    /// Returns the attributes of the existing file, with the new size.
+    pub(crate) async fn attributes(&self) -> Result<FileAttributes, FileError> {
+        let new = self.upload.content().attributes().await?;
+        match self.upload.existing() {
+            Some(existing) => Ok(FileAttributes { size: new.size, ..existing.attributes().await? }),
+            None => Ok(new),
+        }
+    }
+
+    /// Changes the owner or mode of the existing file, which the new content inherits.
+    pub(crate) async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
+        self.upload.existing().unwrap_or(self.upload.content()).set_attributes(set).await
+    }
+
+    /// Whether this upload, which has the handle `own`, must be committed before a request.
+    fn ends_with(&self, own: u32, request: &Request<'_>) -> bool {
+        let is_own = |path: &Path| canonical(path) == self.path;
+        // Clients set attributes before or after the content. That of Incus checks their result, but not that of `Close`.
+        let completes = |set: &SetAttributes| self.is_written || set.size.is_some() || set.times.is_some();
+        match request {
+            Request::Close { handle } | Request::Sync { handle } => *handle == own,
+            Request::HandleSetStat { handle, set } => *handle == own && completes(set),
+            Request::SetStat { path, set } => is_own(path) && completes(set),
+            Request::Open { path, .. } | Request::Remove { path } => is_own(path),
+            Request::HardLink { existing, .. } => is_own(existing),
+            Request::Rename { from, to, .. } => self.path.starts_with(canonical(from)) || is_own(to),
+            Request::OpenDir { .. }
+            | Request::Read { .. }
+            | Request::ReadDir { .. }
+            | Request::Write { .. }
+            | Request::Stat { .. }
+            | Request::HandleStat { .. }
+            | Request::RealPath { .. }
+            | Request::ReadLink { .. }
+            | Request::Mkdir { .. }
+            | Request::Rmdir { .. }
+            | Request::Symlink { .. }
+            | Request::Limits
+            | Request::Unknown => false,
+        }
+    }
+}

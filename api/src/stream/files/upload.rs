@@ -1,0 +1,55 @@
+//! Receives the body of an upload. The guest's file changes only once all of it has arrived.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::body::Body;
+use basalt_port::files::upload::Upload;
+use basalt_port::files::{FileError, SetAttributes};
+use basalt_service::Spawner;
+use futures_util::StreamExt;
+use tokio::sync::oneshot;
+
+use super::refusal;
+use crate::error::Error;
+
+/// Writes the body and commits it, or else discards the upload.
+pub(super) async fn receive(
+    spawner: &Spawner,
+    upload: Upload,
+    path: &Path,
+    set: SetAttributes,
+    body: Body,
+) -> Result<(), Error> {
+    let content = Arc::clone(upload.content());
+    let is_overwriting = upload.existing().is_some();
+    let (complete, completed) = oneshot::channel();
+    let (report, outcome) = oneshot::channel();
+    // This request is dropped when its client leaves, which must interrupt neither the commit nor the cleanup.
+    let shutdown = spawner.shutdown().clone();
+    spawner.spawn_to_end("api upload", async move {
+        match shutdown.run_until_cancelled(completed).await {
+            Some(Ok(())) => drop(report.send(upload.commit(set).await.map(drop))),
+            Some(Err(_)) | None => upload.discard().await,
+        }
+    });
+    let refused = |error| match error {
+        FileError::NoSpace(_) | FileError::VolumeFull if is_overwriting => Error::NoSpace(format!(
+            "{}: {error}. The file is unchanged: free space for the new content beside it, or delete it first",
+            path.display()
+        )),
+        other => refusal(path, other),
+    };
+    let mut pieces = body.into_data_stream();
+    let mut offset = 0;
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(|_| Error::invalid("body", "ended early: the file is unchanged"))?;
+        let length = piece.len() as u64;
+        content.write_at(offset, piece).await.map_err(refused)?;
+        offset += length;
+    }
+    // If the task has ended, the next line says so.
+    let _ = complete.send(());
+    let stopped = |_| Error::Unavailable("the member is stopping, and the file is unchanged: try again".into());
+    outcome.await.map_err(stopped)?.map_err(refused)
+}
