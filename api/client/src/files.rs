@@ -43,6 +43,15 @@ pub enum Tree {
     },
 }
 
+/// What is read if a path ends in a symbolic link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    /// The link itself.
+    Keep,
+    /// What the link leads to inside the guest.
+    Follow,
+}
+
 /// A file of a guest or volume. `mode` has the permission bits only.
 #[derive(Debug)]
 pub struct RemoteFile {
@@ -168,12 +177,13 @@ fn owner(tree: &Tree) -> Path {
 }
 
 impl Client {
-    /// Reads a file by its absolute path. Symlinks are not followed.
+    /// Reads a file by its absolute path.
     ///
     /// # Errors
     /// When it does not exist, or is a device, pipe or socket.
-    pub async fn read_file(&self, tree: &Tree, file: &str) -> Result<RemoteFile> {
-        let mut call = self.call(Method::GET, path(tree, file));
+    pub async fn read_file(&self, tree: &Tree, file: &str, links: Links) -> Result<RemoteFile> {
+        let follow = (links == Links::Follow).then_some("true");
+        let mut call = self.call(Method::GET, path(tree, file).with_some("follow", follow));
         if matches!(tree, Tree::Backup { .. }) {
             // The member may have to read the entire backup first.
             call = call.deadline(TRANSFER);
@@ -192,6 +202,9 @@ impl Client {
                 let response = Raw { status: http::StatusCode::OK, headers, body };
                 Content::Directory(Reply::open(doing, &response)?.metadata()?)
             }
+            Some("symlink") if links == Links::Follow => {
+                return Err(Error::protocol(doing, "the member is too old to follow symbolic links: upgrade it"));
+            }
             Some("symlink") => Content::Symlink(small(response, &doing).await?.1.to_vec()),
             Some("file") => Content::File(download(response, doing)),
             other => return Err(Error::protocol(doing, format!("unknown file type {other:?}"))),
@@ -202,7 +215,7 @@ impl Client {
     /// Creates a file, or replaces its content.
     ///
     /// # Errors
-    /// When it cannot be written. An interrupted transfer leaves a partial file.
+    /// When it cannot be written. An interrupted transfer leaves the file unchanged.
     pub async fn write_file(&self, tree: &Tree, file: &str, new: NewFile, progress: Progress) -> Result<()> {
         let NewFile { attributes, source } = new;
         let mut call = self.call(Method::POST, path(tree, file)).deadline(TRANSFER);

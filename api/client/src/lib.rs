@@ -62,7 +62,7 @@ pub use credential::Credential;
 pub use endpoint::server_certificate;
 pub use error::{Error, Result};
 pub use events::Events;
-pub use files::{Attributes, Content, Download, NewFile, RemoteFile, Source, Tree};
+pub use files::{Attributes, Content, Download, Links, NewFile, RemoteFile, Source, Tree};
 pub use fingerprint::pem_fingerprint;
 pub use http::Method;
 pub use identity::Identity;

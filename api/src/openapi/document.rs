@@ -227,6 +227,7 @@ fn in_query(parameter: Parameter) -> Value {
         Parameter::Limit => ("limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "100 when absent."),
         Parameter::Object => ("object", text(), "Only the object at this path, and those below it."),
         Parameter::OnlyProject => ("project", text(), "Only this project; all visible ones when absent."),
+        Parameter::Search => ("search", text(), "Only records that contain all of these words, in any case."),
         Parameter::Since => ("since", text(), "Only from this time on: RFC 3339, or a date."),
         Parameter::Until => ("until", text(), "Only before this time: RFC 3339, or a date."),
         Parameter::Device => ("device", text(), "The interface; defaults to the first on a logical network."),
@@ -247,6 +248,20 @@ fn in_query(parameter: Parameter) -> Value {
              each of `volumes` in its index. A head includes the file's index. The body has all heads, then the rests of the \
              volumes, then that of the instance.",
         ),
+        Parameter::Move => (
+            "move",
+            text(),
+            "Imports a backup file whose original will be deleted, and refuses it if anything would be left out. The value \
+             is a JSON object with the `config`, `devices` and `profiles` to change, if any.",
+        ),
+        Parameter::ShareDisks => (
+            "share-disks",
+            json!({"type": "boolean"}),
+            "An imported instance keeps its writable host paths and existing storage volumes, even if others use them.",
+        ),
+        Parameter::WithoutVolumes => {
+            ("without-volumes", json!({"type": "boolean"}), "Omit the storage volumes that a backup file encloses.")
+        }
         Parameter::EntityType => ("entity-type", text(), "`server` or `project`."),
         Parameter::Filter => ("filter", text(), "`field op value [and|or …]`, where op is eq or ne."),
         Parameter::Details => {

@@ -96,7 +96,7 @@ fn backups() -> Vec<Route> {
             file,
             "A file, link or directory in a backup.",
         )
-        .with(&[Parameter::Path])
+        .with(&[Parameter::Path, Parameter::Follow])
         .returns_raw(BYTES)
         .returns::<Vec<String>>(),
     ]
@@ -104,5 +104,11 @@ fn backups() -> Vec<Route> {
 
 async fn file(call: HttpCall, name: String, backup: String) -> Reply {
     let (target, path) = (find(&call, &name)?.name, call.query("path").unwrap_or_default());
-    files::get_stored(&*call.ports.backup_targets, &target, &backup, path).await
+    let opened = call.ports.backup_targets.open(&target, &backup, false).await;
+    // Without the index, reading the file fails too, and says why.
+    if let Ok(index) = opened.map(|file| file.index().clone()) {
+        call.trace_backup("file-read-from-backup", &index);
+    }
+    files::get_stored(&*call.ports.backup_targets, &target, &backup, path, files::Links::from_flag(call.flag("follow")))
+        .await
 }

@@ -30,6 +30,16 @@ fn unusual_files_are_pulled() {
     let expected = tree(&source);
     host::run(&["mkfifo", source.join("a-pipe").to_str().unwrap()]).unwrap();
     symlink("/etc", root.join("alias")).unwrap();
+    // As in Certbot's directories.
+    fs::create_dir(root.join("live")).unwrap();
+    fs::write(root.join("archived"), "certificate").unwrap();
+    symlink("../archived", root.join("live/relative")).unwrap();
+    symlink("/live/relative", root.join("live/absolute")).unwrap();
+    symlink("/alias/data/note", root.join("live/attached")).unwrap();
+    symlink("/live", root.join("current")).unwrap();
+    // The host has this file, and the guest does not.
+    symlink(format!("{dir}/note"), root.join("live/outside")).unwrap();
+    symlink("loop", root.join("live/loop")).unwrap();
     fs::write(format!("{dir}/note"), "note").unwrap();
     run(node, "storage volume create default v");
     run(node, &format!("storage volume file push {dir}/note default v/note"));
@@ -47,6 +57,7 @@ fn unusual_files_are_pulled() {
             assert_eq!(fs::read_link(copy.join("link")).unwrap(), latin, "{name}");
         }
     }
+    links_are_followed_inside_the_guest(node, scratch.path());
     run(node, &format!("file push -r {dir}/backup/odd a/back"));
     assert_eq!(tree(&root.join("back")), expected);
     for path in ["/alias/data/note", "/etc/data/note"] {
@@ -63,9 +74,31 @@ fn unusual_files_are_pulled() {
     let first = first[0]["id"].as_str().unwrap();
     run(node, "rename a b");
     run(node, "backup run nas b");
-    let created = run(node, &format!("backup restore nas {first}"));
+    let created = run(node, &format!("backup restore nas {first} a"));
     assert!(created.contains("Created a from b/"), "{created}");
     a_failed_pull_changes_nothing(node, first, &safe, scratch.path());
+}
+
+fn links_are_followed_inside_the_guest(node: &Node, scratch: &Path) {
+    let local = scratch.join("pulled");
+    let target = local.display();
+    for pull in ["file pull a", "file pull --snapshot s a", "backup file pull nas a "] {
+        for link in ["/live/relative", "/live/absolute", "/current/relative"] {
+            assert_eq!(run(node, &format!("{pull}{link} -")), "certificate", "{pull}{link}");
+        }
+        run(node, &format!("{pull}/live/absolute {target}"));
+        assert!(local.symlink_metadata().unwrap().is_file(), "{pull}");
+        fs::remove_file(&local).unwrap();
+        run(node, &format!("{pull}/live/absolute {target} --no-dereference"));
+        assert_eq!(fs::read_link(&local).unwrap(), Path::new("/live/relative"), "{pull}");
+        fs::remove_file(&local).unwrap();
+        let error = refused(node, &format!("{pull}/live/outside -"));
+        assert!(error.contains("Target of the symbolic link"), "{pull}: {error}");
+        let error = refused(node, &format!("{pull}/live/loop -"));
+        assert!(error.contains("Too many levels"), "{pull}: {error}");
+    }
+    assert_eq!(run(node, "backup file pull nas a /live/attached -"), "note");
+    assert!(run(node, "file list a/current").contains("relative"));
 }
 
 /// The backup is already indexed, so the damage is found in the middle of the file.

@@ -2,7 +2,8 @@
 //! same for storage volumes.
 //!
 //! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing directory.
-//! Data from a guest is not trusted: no file name leads out of the target, and no symlink from the guest is followed.
+//! Data from a guest is not trusted: no file name leads out of the target, and a symlink from the guest is never
+//! followed on this host.
 
 mod local;
 pub(super) mod pull;
@@ -14,7 +15,7 @@ pub(crate) use push::push;
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Attributes, Client, Content, NewFile, RemoteFile, Source, Tree};
+use basalt_client::{Attributes, Client, Content, Links, NewFile, RemoteFile, Source, Tree};
 use basalt_types::file_name;
 use clap::{Args, Subcommand, ValueEnum};
 
@@ -41,6 +42,8 @@ pub(crate) enum Command {
         paths: Vec<String>,
         #[command(flatten)]
         directories: Directories,
+        #[command(flatten)]
+        dereference: Dereference,
         #[command(flatten)]
         from: FromSnapshot,
     },
@@ -81,6 +84,20 @@ pub(crate) struct Directories {
     /// Create missing parent directories of the target
     #[arg(short = 'p', long)]
     create_dirs: bool,
+}
+
+// Option of `pull`.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Dereference {
+    /// Copy a named symbolic link itself, not the file that it leads to. Links within directories always stay links
+    #[arg(short = 'P', long)]
+    no_dereference: bool,
+}
+
+impl From<Dereference> for Links {
+    fn from(option: Dereference) -> Self {
+        if option.no_dereference { Links::Keep } else { Links::Follow }
+    }
 }
 
 // Option of `pull` and `list`.
@@ -154,9 +171,9 @@ impl Place {
     }
 
     /// Reads a file that the user has named. If it does not exist, the path is tried as `SNAPSHOT/PATH`.
-    async fn open(self, client: &Client) -> Result<(Self, RemoteFile)> {
+    async fn open(self, client: &Client, links: Links) -> Result<(Self, RemoteFile)> {
         let spinner = matches!(self.tree, Tree::Backup { .. }).then(|| progress::spinner("Indexing the backup"));
-        let found = client.read_file(&self.tree, &self.path).await;
+        let found = client.read_file(&self.tree, &self.path, links).await;
         if let Some(spinner) = spinner {
             spinner.finish_and_clear();
         }
@@ -166,7 +183,7 @@ impl Place {
             let (name, path) = path.split_once('/').unwrap_or((path, ""));
             let tree = Tree::Snapshot { of: Box::new(self.tree.clone()), name: name.to_owned() };
             let path = format!("/{path}");
-            if let Ok(found) = client.read_file(&tree, &path).await {
+            if let Ok(found) = client.read_file(&tree, &path, links).await {
                 return Ok((Self { tree, path }, found));
             }
         }
@@ -224,10 +241,10 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
             let target = read(&paths.pop().unwrap_or_default())?;
             Box::pin(push(context, client, (&paths, target), directories, set)).await
         }
-        Command::Pull { mut paths, directories, from } => {
+        Command::Pull { mut paths, directories, dereference, from } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| Ok(from.select(read(path)?))).collect::<Result<_>>()?;
-            Box::pin(pull(context, client, (sources, &target), directories)).await
+            Box::pin(pull(context, client, (sources, &target), directories, dereference.into())).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
         Command::Delete { files } => {
@@ -244,7 +261,7 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
 
 /// Prints the names in a directory.
 pub(crate) async fn list(client: &Client, directory: Place) -> Result<()> {
-    let (directory, found) = directory.open(client).await?;
+    let (directory, found) = directory.open(client, Links::Follow).await?;
     match found.content {
         Content::Directory(names) => names.iter().try_for_each(|name| output::line(file_name::display(name))),
         Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
@@ -263,7 +280,7 @@ async fn create(context: &Context, client: &Client, file: &Place, new: New) -> R
     if new.create_dirs {
         push::make_directories(client, &file.tree, push::parent(&file.path)).await?;
     }
-    if new.kind == Kind::File && client.read_file(&file.tree, &file.path).await.is_ok() {
+    if new.kind == Kind::File && client.read_file(&file.tree, &file.path, Links::Keep).await.is_ok() {
         bail!("{file} already exists: use `push` or `edit` to change it");
     }
     write(client, file, new.set.into(), source).await?;
@@ -281,7 +298,7 @@ async fn edit_file(context: &Context, client: &Client, file: &Place) -> Result<(
         let input = Source::Reader(Box::new(tokio::io::stdin()));
         return write(client, file, Attributes::default(), input).await;
     }
-    let found = client.read_file(&file.tree, &file.path).await?;
+    let found = client.read_file(&file.tree, &file.path, Links::Follow).await?;
     let Content::File(content) = found.content else { bail!("{file} is not a regular file") };
     let mut before = Vec::new();
     content.write_to(&mut before, Box::new(|_, _| {})).await.context("cannot read the file")?;

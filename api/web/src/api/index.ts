@@ -6,6 +6,6 @@ export * from "./queries";
 export * from "./request";
 export * from "./session";
 export { openSocket, socketTarget } from "./socket";
-export { download, readText } from "./transfer";
+export { download, isDirectory, readText } from "./transfer";
 export * from "./types";
 export * from "./watch";

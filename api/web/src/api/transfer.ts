@@ -34,6 +34,13 @@ export async function download({ url }: ApiRequest) {
   Object.assign(document.createElement("a"), { href: data.url, download: name }).click();
 }
 
+/** Whether a request for a guest's file would return a directory. */
+export async function isDirectory(request: ApiRequest, signal?: AbortSignal): Promise<boolean> {
+  const response = await fetchRaw(request, signal);
+  await response.body?.cancel();
+  return response.headers.get("X-Incus-type") === "directory";
+}
+
 /** Reads at most `limit` bytes of an answer as text. */
 export async function readText(request: ApiRequest, signal?: AbortSignal, limit = 1 << 20) {
   const reader = (await fetchRaw(request, signal)).body?.getReader();

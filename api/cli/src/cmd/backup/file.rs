@@ -5,7 +5,7 @@ use basalt_client::{Client, Tree};
 use clap::{Args, Subcommand};
 
 use super::names::Names;
-use crate::cmd::file::{self, Directories, Place};
+use crate::cmd::file::{self, Dereference, Directories, Place};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -28,6 +28,8 @@ pub(crate) enum Command {
         paths: Vec<String>,
         #[command(flatten)]
         directories: Directories,
+        #[command(flatten)]
+        dereference: Dereference,
     },
 }
 
@@ -54,10 +56,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { backup, directory } => {
             file::list(&client, place(backup.find(&client).await?, &directory)).await
         }
-        Command::Pull { backup, mut paths, directories } => {
+        Command::Pull { backup, mut paths, directories, dereference } => {
             let (tree, target) = (backup.find(&client).await?, paths.pop().unwrap_or_default());
             let sources = paths.iter().map(|path| place(tree.clone(), path)).collect();
-            Box::pin(file::pull(context, &client, (sources, &target), directories)).await
+            Box::pin(file::pull(context, &client, (sources, &target), directories, dereference.into())).await
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Client, Content, Download, Error, RemoteFile, Tree};
+use basalt_client::{Client, Content, Download, Error, Links, RemoteFile, Tree};
 use basalt_types::file_name;
 
 use super::local::LocalFile;
@@ -22,6 +22,7 @@ pub(crate) async fn pull(
     client: &Client,
     (sources, target): (Vec<Place>, &str),
     directories: Directories,
+    links: Links,
 ) -> Result<()> {
     let target_path = Path::new(target);
     let into = sources.len() > 1 || target.ends_with('/') || target_path.is_dir();
@@ -36,13 +37,13 @@ pub(crate) async fn pull(
         let mut skipped = 0;
         for source in sources {
             if target == "-" {
-                let (source, found) = source.open(client).await?;
+                let (source, found) = source.open(client, links).await?;
                 let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
                 explain(&source, content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await)?;
                 continue;
             }
             let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
-            skipped += tree(context, client, source.open(client).await?, &to, directories.recursive).await?;
+            skipped += tree(context, client, source.open(client, links).await?, &to, directories.recursive).await?;
         }
         if skipped > 0 {
             bail!("skipped {skipped} of the files; all others were copied");
@@ -91,7 +92,7 @@ async fn tree(
     while let Some((from, to)) = open.pop() {
         let found = match first.take() {
             Some(found) => found,
-            None => match client.read_file(&from.tree, &from.path).await {
+            None => match client.read_file(&from.tree, &from.path, Links::Keep).await {
                 Err(Error::Api { code: 400 | 403 | 404, text }) => {
                     output::note(format!("Skipped: {text}"));
                     skipped += 1;

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::{Attributes, Client, Content, NewFile, Source, Tree};
+use basalt_client::{Attributes, Client, Content, Links, NewFile, Source, Tree};
 use basalt_types::file_name;
 
 use super::{Directories, Place, Set, write};
@@ -50,7 +50,7 @@ fn own_name(path: &Path) -> Result<String> {
 }
 
 async fn is_directory(client: &Client, place: &Place) -> bool {
-    let found = client.read_file(&place.tree, &place.path).await;
+    let found = client.read_file(&place.tree, &place.path, Links::Follow).await;
     found.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -
     for name in path.split('/').filter(|name| !name.is_empty()) {
         so_far = format!("{so_far}/{name}");
         let directory = Place { tree: tree.clone(), path: so_far.clone() };
-        if client.read_file(tree, &so_far).await.is_err() {
+        if client.read_file(tree, &so_far, Links::Keep).await.is_err() {
             let new = Attributes { mode: Some(0o755), ..Attributes::default() };
             write(client, &directory, new, Source::Directory).await?;
         }

@@ -5,7 +5,7 @@ use basalt_client::Client;
 use clap::Subcommand;
 
 use super::Location;
-use crate::cmd::file::{self, Directories, FromSnapshot, New, Place, Set};
+use crate::cmd::file::{self, Dereference, Directories, FromSnapshot, New, Place, Set};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -30,6 +30,8 @@ pub(crate) enum Command {
         paths: Vec<String>,
         #[command(flatten)]
         directories: Directories,
+        #[command(flatten)]
+        dereference: Dereference,
         #[command(flatten)]
         from: FromSnapshot,
         #[command(flatten)]
@@ -82,10 +84,11 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             let (client, target) = (location.client(client), Place::in_pool(&pool, &target));
             return Box::pin(file::push(context, &client, (&paths, target), directories, set)).await;
         }
-        Command::Pull { pool, mut paths, directories, from, location } => {
+        Command::Pull { pool, mut paths, directories, dereference, from, location } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| from.select(Place::in_pool(&pool, path))).collect();
-            return Box::pin(file::pull(context, &location.client(client), (sources, &target), directories)).await;
+            let client = location.client(client);
+            return Box::pin(file::pull(context, &client, (sources, &target), directories, dereference.into())).await;
         }
         Command::Edit { pool, file, location } => {
             (location, file::Command::Edit { file: Place::in_pool(&pool, &file) })

@@ -1,9 +1,10 @@
+import { useQuery } from "@tanstack/react-query";
 import { Download, File, Folder, FolderOpen, Link2 } from "lucide-react";
 import { Fragment } from "react";
 import { ActionButton, ActionMenu } from "../../../actions";
 import { createDirectory, deleteFile, joinPath, uploadFile } from "../../../actions/catalog/file";
-import { type ApiRequest, type InstanceRow, type Schema, urlOf, useRequest } from "../../../api";
-import { Badge, bytes, Empty, href, Link, MenuItem, Table, Text, Time, useSearchParam } from "../../../ui";
+import { type ApiRequest, type InstanceRow, isDirectory, type Schema, urlOf, useRequest } from "../../../api";
+import { Badge, bytes, Empty, href, Link, Loaded, MenuItem, Table, Text, Time, useSearchParam } from "../../../ui";
 import { save } from "./save";
 import { TextFile } from "./TextFile";
 
@@ -19,9 +20,9 @@ function useTree({ name, project }: InstanceRow) {
     snapshot,
     source: <T,>(path: string, details = false): ApiRequest<T> => ({
       method: "get",
-      url: urlOf(route, { name, snapshot, project, path, details }),
+      url: urlOf(route, { name, snapshot, project, path, details, follow: !details }),
     }),
-    page: (search: { directory: string } | { file: string }) =>
+    page: (search: { directory: string } | { file: string } | { link: string }) =>
       href(["instances", name], { project, tab: "files", snapshot, ...search }),
   };
 }
@@ -65,6 +66,10 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
   const onDone = () => entries.refetch();
   const here = { name: path, instance: instance.name, project: instance.project, path };
   const pathOf = (entry: Entry) => joinPath(path, entry.name);
+  const pageOf = (entry: Entry) => {
+    if (entry.type === "symlink") return page({ link: pathOf(entry) });
+    return page(entry.type === "directory" ? { directory: pathOf(entry) } : { file: pathOf(entry) });
+  };
   return (
     <>
       <div className="row wrap">
@@ -80,7 +85,7 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
         rows={entries}
         rowKey={(row) => row.name}
         sort="name"
-        to={(row) => page(row.type === "directory" ? { directory: pathOf(row) } : { file: pathOf(row) })}
+        to={pageOf}
         columns={[
           {
             title: "Name",
@@ -121,13 +126,39 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
   );
 }
 
-export function Files({ instance }: { instance: InstanceRow }) {
-  const [[directory], [file]] = [useSearchParam("directory", "/"), useSearchParam("file")];
+function Contents({ instance, path }: { instance: InstanceRow; path: string }) {
   const { source } = useTree(instance);
-  if (!file) return <Directory key={directory} instance={instance} path={directory} />;
   return (
-    <TextFile source={source(file)} label={`Contents of ${file}`}>
-      <Path instance={instance} path={file} />
+    <TextFile source={source(path)} label={`Contents of ${path}`}>
+      <Path instance={instance} path={path} />
     </TextFile>
   );
+}
+
+/** What a symbolic link leads to in the guest. */
+function LinkTarget({ instance, path }: { instance: InstanceRow; path: string }) {
+  const source = useTree(instance).source(path);
+  const query = useQuery({
+    queryKey: [source.url, "type"],
+    queryFn: async ({ signal }) => ({ View: (await isDirectory(source, signal)) ? Directory : Contents }),
+    refetchInterval: false,
+    refetchOnWindowFocus: false,
+    gcTime: 0,
+    meta: { once: true },
+  });
+  return (
+    <>
+      {!query.data && <Path instance={instance} path={path} />}
+      <Loaded query={query}>{({ View }) => <View instance={instance} path={path} />}</Loaded>
+    </>
+  );
+}
+
+export function Files({ instance }: { instance: InstanceRow }) {
+  const [directory] = useSearchParam("directory", "/");
+  const [file] = useSearchParam("file");
+  const [link] = useSearchParam("link");
+  if (link) return <LinkTarget key={link} instance={instance} path={link} />;
+  if (file) return <Contents instance={instance} path={file} />;
+  return <Directory key={directory} instance={instance} path={directory} />;
 }
