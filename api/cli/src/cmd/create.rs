@@ -35,10 +35,10 @@ pub(crate) struct Create {
     /// Apply no profiles, not even the default one
     #[arg(long, conflicts_with = "profiles")]
     no_profiles: bool,
-    /// Connect the first interface to this network
+    /// Connect the first interface to this network; it keeps its other keys from the profiles
     #[arg(short, long, value_name = "NAME")]
     network: Option<String>,
-    /// Storage pool of the root disk
+    /// Storage pool of the root disk; it keeps its other keys from the profiles
     #[arg(short, long, value_name = "NAME")]
     storage: Option<String>,
     /// Target member or @GROUP
@@ -139,15 +139,11 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
     for (name, keys) in pairs::devices(&args.devices)? {
         devices.entry(name).or_default().extend(keys);
     }
-    let mut set = |device: &str, pairs: &[(&str, &str)]| {
-        let device = devices.entry(device.to_owned()).or_default();
-        device.extend(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
-    };
     if let Some(network) = &args.network {
-        set("eth0", &[("type", "nic"), ("name", "eth0"), ("network", network)]);
+        devices.entry("eth0".to_owned()).or_default().insert("network".to_owned(), network.clone());
     }
     if let Some(pool) = &args.storage {
-        set("root", &[("type", "disk"), ("path", "/"), ("pool", pool)]);
+        devices.entry("root".to_owned()).or_default().insert("pool".to_owned(), pool.clone());
     }
     let profiles = if args.no_profiles {
         Some(Vec::new())
@@ -155,6 +151,16 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
         Some(args.profiles).filter(|names| !names.is_empty()).or(given.profiles)
     };
     inherit_devices(client, profiles.as_deref(), &mut devices).await?;
+    let mut set = |device: &str, pairs: &[(&str, &str)]| {
+        let device = devices.entry(device.to_owned()).or_default();
+        device.extend(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
+    };
+    if args.network.is_some() {
+        set("eth0", &[("type", "nic"), ("name", "eth0")]);
+    }
+    if args.storage.is_some() {
+        set("root", &[("type", "disk"), ("path", "/")]);
+    }
     Ok(Post {
         name: name.unwrap_or_default(),
         kind: if args.vm { "virtual-machine" } else { "container" }.to_owned(),
@@ -182,7 +188,10 @@ async fn inherit_devices(client: &Client, profiles: Option<&[String]>, devices: 
         let profile = client.object::<basalt_types::profile::Profile>(name).await?.value;
         for (device, keys) in devices.iter_mut().filter(|(_, keys)| !keys.contains_key("type")) {
             for (key, value) in profile.devices.get(device).into_iter().flatten() {
-                keys.entry(key.clone()).or_insert_with(|| value.clone());
+                // These keys say what an interface is connected to, and a network replaces them.
+                if !(keys.contains_key("network") && ["nictype", "parent"].contains(&key.as_str())) {
+                    keys.entry(key.clone()).or_insert_with(|| value.clone());
+                }
             }
         }
     }

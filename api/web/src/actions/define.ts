@@ -4,7 +4,7 @@ import type { ApiRequest } from "../api/request.ts";
 import type { Need, Schema } from "../api/types.ts";
 import type { Option } from "../ui/Field.tsx";
 
-export { list, request } from "../api/request.ts";
+export { Conflict, list, request } from "../api/request.ts";
 export { href } from "../ui/href.ts";
 export type { ApiRequest, Need, Schema };
 

@@ -1,6 +1,6 @@
 import { createStore } from "../store";
 import { connection, observe } from "./connection";
-import type { ApiRequest } from "./request";
+import type { ApiRequest, Editable } from "./request";
 import type { Operation } from "./types";
 
 /** A refusal or a failure, in the server's words. The status is 0 if no HTTP status applies. */
@@ -83,4 +83,20 @@ export async function fetchRaw(request: ApiRequest, signal?: AbortSignal): Promi
 export async function send<T>(request: ApiRequest<T>, signal?: AbortSignal): Promise<Answer<T>> {
   const response = await fetchRaw(request, signal);
   return unwrap(response.status, await response.text(), response.headers.get("etag") ?? "");
+}
+
+/** Attempts at an edit while others keep changing the object. */
+const EDIT_ATTEMPTS = 3;
+
+/** Like `send`. An edit is applied to the object as it is now, and only to that version. */
+export async function sendChange<T>(change: ApiRequest<T>): Promise<Answer<T>> {
+  if (!change.revise) return send(change);
+  for (let attempt = 1; ; attempt++) {
+    const { data, etag } = await send<Editable>({ method: "get", url: change.url });
+    try {
+      return await send({ ...change, body: change.revise(data), headers: { ...change.headers, "If-Match": etag } });
+    } catch (error) {
+      if (!hasStatus(error, 412) || attempt === EDIT_ATTEMPTS) throw error;
+    }
+  }
 }

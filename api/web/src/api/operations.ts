@@ -1,5 +1,5 @@
 import { createStore } from "../store";
-import { ApiError, hasStatus, send } from "./client";
+import { ApiError, hasStatus, send, sendChange } from "./client";
 import { type ApiRequest, request } from "./request";
 import { upload } from "./transfer";
 import type { Operation } from "./types";
@@ -106,7 +106,9 @@ export async function perform<T>(
   change: ApiRequest<T>,
   { onProgress, onOperation, signal }: Observer = {},
 ): Promise<T> {
-  const { data, operation } = await (change.body instanceof Blob ? upload(change, onProgress, signal) : send(change));
+  const { data, operation } = await (change.body instanceof Blob
+    ? upload(change, onProgress, signal)
+    : sendChange(change));
   if (operation?.class !== "task") return data;
   onOperation?.(operation);
   return Object.assign({}, data, await finished(operation, onProgress));

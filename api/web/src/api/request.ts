@@ -11,8 +11,28 @@ export interface ApiRequest<Result = unknown> {
   /** A `Blob` is uploaded as it is; anything else is sent as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
+  /**
+   * Makes the change an edit. The object is read first, this returns the body for that version or throws a `Conflict`, and the
+   * request carries that version's ETag. `body` is then only what would be sent if nobody else had changed the object.
+   */
+  revise?: (current: Editable) => unknown;
   /** Never set: carries the type of the answer's `metadata`. */
   result?: Result;
+}
+
+/** An instance or a profile, as the server returns it. */
+export interface Editable {
+  config: Record<string, string>;
+  devices: Record<string, Record<string, string>>;
+  expanded_config?: Record<string, string>;
+  expanded_devices?: Record<string, Record<string, string>>;
+}
+
+/** Somebody else has changed what an edit is about. */
+export class Conflict extends Error {
+  constructor(what: string) {
+    super(`Nothing was saved: ${what}. Close this dialog, and look at the present state before you try again.`);
+  }
 }
 
 export type Path<M extends Method> = {

@@ -9,6 +9,8 @@ export interface Creation {
   project: string;
   /** The pool of the root disk in the chosen profiles. */
   pool: string;
+  /** The devices of those profiles. */
+  devices?: Record<string, Keys>;
   /** What else they give an instance, by field. */
   inherited?: Partial<Record<"cpu" | "memory" | "size" | "network", string | undefined>>;
 }
@@ -51,12 +53,22 @@ export function baseOf(yaml: string): Pick<Schema<"InstancePost">, "config" | "d
   return yaml.trim() ? fromYaml(yaml, ["config", "devices"]) : {};
 }
 
+/** A device of the instance replaces the whole device of a profile. So one without a type gets its other keys from there. */
+function inherit(own: Keys, ofProfile: Keys = {}): Keys {
+  if (own.type) return own;
+  const { nictype: _nictype, parent: _parent, ...unconnected } = ofProfile;
+  return { ...(own.network ? unconnected : ofProfile), ...own };
+}
+
 export function creationBody(target: Creation, input: CreationInput): Schema<"InstancePost"> {
   const { name, description, start, ephemeral, profiles, network, size, iso } = input;
   const [base, pool] = [baseOf(input.yaml), poolOf(target, input)];
   const devices = { ...base.devices };
-  if (network) devices.eth0 = { ...devices.eth0, type: "nic", name: "eth0", network };
-  if (pool) devices.root = { ...devices.root, type: "disk", path: "/", pool, ...filled({ size }) };
+  if (network) devices.eth0 = { ...devices.eth0, network };
+  if (pool) devices.root = { ...devices.root, pool, ...filled({ size }) };
+  for (const [name, keys] of Object.entries(devices)) devices[name] = inherit(keys, target.devices?.[name]);
+  if (network) devices.eth0 = { ...devices.eth0, type: "nic", name: "eth0" };
+  if (pool) devices.root = { ...devices.root, type: "disk", path: "/" };
   // At equal priority, the firmware tries the root disk first, and so the CD only until a system is installed.
   if (sourceOf(input) === "iso")
     devices.setup = { type: "disk", pool: pool || target.pool, source: iso, "boot.priority": "0" };
@@ -67,6 +79,11 @@ export function creationBody(target: Creation, input: CreationInput): Schema<"In
     config: { ...base.config, ...keysOf(input) },
   };
 }
+
+const PROFILE_DEVICES = {
+  root: { type: "disk", path: "/", pool: "default", size: "9GiB", "limits.max": "50MB" },
+  eth0: { type: "nic", nictype: "bridged", parent: "br0", "security.mac_filtering": "true" },
+};
 
 export const createInstance = actionsOn<Creation>()({
   label: "Create instance",
@@ -189,7 +206,8 @@ export const createInstance = actionsOn<Creation>()({
   stdin: (_, { yaml }) => (yaml.trim() ? yaml : undefined),
   done: (_, { name, start }) => `${start ? "Launched" : "Created"} ${name}`,
   example: {
-    target: { project: "default", pool: "default" },
+    target: { project: "default", pool: "default", devices: PROFILE_DEVICES },
+    reads: { "/1.0/profiles/default": { devices: {} }, "/1.0/profiles/base": { devices: PROFILE_DEVICES } },
     input: {
       name: "web2",
       image: "images:debian/12",

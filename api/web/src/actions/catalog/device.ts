@@ -1,5 +1,5 @@
 import { Pencil, Plus, Trash2 } from "lucide-react";
-import { type ApiRequest, actionsOn, filled, pairs } from "../define.ts";
+import { type ApiRequest, actionsOn, Conflict, filled, pairs } from "../define.ts";
 
 type Keys = Record<string, string>;
 
@@ -9,9 +9,10 @@ export interface DeviceOwner {
   owner: string;
   project: string;
   url: string;
-  etag: string;
   /** All that its `PUT` takes. */
   document: { devices: Record<string, Keys> };
+  /** The names of the devices that come from profiles. */
+  inheritedNames?: string[];
 }
 
 export interface DeviceTarget extends DeviceOwner {
@@ -38,14 +39,51 @@ const entityOf = (type = "") => `device-${type.startsWith("unix-") ? "unix-char-
 const noun = ({ kind }: DeviceOwner) => [kind === "instance" ? "config" : "profile", "device"];
 const usual = (type: string): Keys => Object.fromEntries((USUAL[type] ?? []).map((key) => [key, ""]));
 
-/** Replaces one device, and so keeps what others have changed meanwhile. */
-function replace({ url }: DeviceOwner, name: string, keys: Keys): ApiRequest {
-  return { method: "patch", url, body: { devices: { [name]: keys } } };
+const isSame = (a: Keys | undefined, b: Keys | undefined) =>
+  Boolean(a) === Boolean(b) && Object.keys({ ...a, ...b }).every((key) => a?.[key] === b?.[key]);
+
+function add({ url, document }: DeviceOwner, name: string, keys: Keys): ApiRequest {
+  const body = { devices: { [name]: keys } };
+  const revise: ApiRequest["revise"] = ({ devices }) => {
+    if (!isSame(devices[name], document.devices[name])) throw new Conflict(`somebody has just set the device ${name}`);
+    return body;
+  };
+  return { method: "patch", url, body, revise };
 }
 
-function remove({ url, etag, document, name }: DeviceTarget): ApiRequest {
-  const devices = Object.fromEntries(Object.entries(document.devices).filter(([other]) => other !== name));
-  return { method: "put", url, body: { ...document, devices }, headers: { "If-Match": etag } };
+/** Applies the changes from `shown` to `mine` to the keys that a device has now. */
+function mergeKeys(name: string, shown: Keys, mine: Keys, theirs: Keys): Keys {
+  if (theirs.type !== shown.type) throw new Conflict(`somebody has replaced the device ${name}`);
+  const merged = { ...theirs };
+  for (const key of Object.keys({ ...shown, ...mine })) {
+    if (mine[key] === shown[key]) continue;
+    if (theirs[key] !== shown[key] && theirs[key] !== mine[key])
+      throw new Conflict(`somebody has ${theirs[key] ? `set ${key} to “${theirs[key]}”` : `removed ${key}`} meanwhile`);
+    merged[key] = mine[key] ?? "";
+  }
+  return filled(merged);
+}
+
+function edit({ url, name, keys: shown, inherited }: DeviceTarget, mine: Keys): ApiRequest {
+  const revise: ApiRequest["revise"] = (current) => {
+    const theirs = current.devices[name] ?? (inherited ? current.expanded_devices?.[name] : undefined);
+    if (!theirs) throw new Conflict(`somebody has removed the device ${name}`);
+    return { devices: { [name]: mergeKeys(name, shown, mine, theirs) } };
+  };
+  return { method: "patch", url, body: { devices: { [name]: mine } }, revise };
+}
+
+function remove({ url, document, name, keys }: DeviceTarget): ApiRequest {
+  const without = (object: DeviceOwner["document"]) => ({
+    ...Object.fromEntries(Object.entries(object).filter(([field]) => field in document)),
+    devices: Object.fromEntries(Object.entries(object.devices).filter(([other]) => other !== name)),
+  });
+  const revise: ApiRequest["revise"] = (current) => {
+    const present = current.devices[name];
+    if (present && !isSame(present, keys)) throw new Conflict(`somebody has changed the device ${name}`);
+    return without(current);
+  };
+  return { method: "put", url, body: without(document), revise };
 }
 
 const proxy = { type: "proxy", listen: "tcp:0.0.0.0:8080", connect: "tcp:127.0.0.1:80" };
@@ -54,7 +92,6 @@ const owner: DeviceOwner = {
   owner: "web1",
   project: "default",
   url: "/1.0/instances/web1?project=default",
-  etag: "1",
   document: { devices: { http: proxy } },
 };
 const device = { ...owner, name: "http", keys: proxy, inherited: false };
@@ -77,11 +114,11 @@ export const addDevice = actionsOn<DeviceOwner>()({
     { name: "type", label: "Type", options: Object.keys(USUAL) },
     { name: `keys.${type}`, label: "Keys", entity: entityOf(String(type)) },
   ],
-  confirm: ({ document }, { name }) =>
-    Object.hasOwn(document.devices, String(name))
+  confirm: ({ document, inheritedNames }, { name }) =>
+    Object.hasOwn(document.devices, String(name)) || inheritedNames?.includes(String(name))
       ? { text: "Choose another name to keep it.", lost: [`The existing device ${name}`] }
       : undefined,
-  request: (target, input) => replace(target, String(input.name), { ...keysFor(input), type: String(input.type) }),
+  request: (target, input) => add(target, String(input.name), { ...keysFor(input), type: String(input.type) }),
   command: (target, input) => [
     ...noun(target),
     "add",
@@ -114,7 +151,7 @@ export const editDevice = actionsOn<DeviceTarget>()({
     inherited
       ? { text: "The instance gets its own copy of the device, and no longer follows the profile." }
       : undefined,
-  request: (target, { keys }) => replace(target, target.name, { ...filled(keys), type: target.keys.type ?? "" }),
+  request: (target, { keys }) => edit(target, { ...filled(keys), type: target.keys.type ?? "" }),
   command: (target, { keys }) => [
     ...noun(target),
     target.inherited ? "override" : "set",

@@ -1,10 +1,21 @@
 import { CloudUpload, FlaskConical, History, Plus, ShieldCheck, Trash2 } from "lucide-react";
-import { actionsOn, filled, flag, href, list, optionsFrom, pairs, request } from "../define.ts";
+import {
+  type ApiRequest,
+  actionsOn,
+  Conflict,
+  filled,
+  flag,
+  href,
+  list,
+  optionsFrom,
+  pairs,
+  request,
+} from "../define.ts";
 
 export interface Protected {
   name: string;
   project: string;
-  standbys: string[];
+  wanted_standbys: number;
   failover: boolean;
   backup: { target: string } | null;
 }
@@ -12,26 +23,52 @@ export interface Protected {
 const protectedOne: Protected = {
   name: "web1",
   project: "default",
-  standbys: [],
+  wanted_standbys: 0,
   failover: false,
   backup: { target: "nas" },
 };
 
-const initialProtection = ({ standbys, failover, backup }: Protected) => ({
-  copies: String(standbys.length),
+const initialProtection = ({ wanted_standbys, failover, backup }: Protected) => ({
+  copies: String(wanted_standbys),
   failover,
   target: backup?.target ?? "",
 });
 
+type ProtectionInput = ReturnType<typeof initialProtection>;
+
+/** An instance in a shared pool fails over without copies. Otherwise, failover goes with the last copy. */
+const offersFailover = (instance: Protected, { copies }: ProtectionInput) =>
+  copies !== "0" || (instance.wanted_standbys === 0 && instance.failover);
+
+function keysOf(instance: Protected, input: ProtectionInput): Record<string, string> {
+  return {
+    "replication.targets": input.copies,
+    "replication.failover": String(input.failover && offersFailover(instance, input)),
+    "backups.target": input.target,
+  };
+}
+
 /** Only what was changed, so that the other keys still follow the profiles. */
-function changedKeys(instance: Protected, input: ReturnType<typeof initialProtection>): Record<string, string> {
-  const keys = ({ copies, failover, target }: typeof input) => ({
-    "replication.targets": copies,
-    "replication.failover": String(failover && copies !== "0"),
-    "backups.target": target,
-  });
-  const before: Record<string, string> = keys(initialProtection(instance));
-  return Object.fromEntries(Object.entries(keys(input)).filter(([key, value]) => before[key] !== value));
+function changedKeys(instance: Protected, input: ProtectionInput): Record<string, string> {
+  const before = keysOf(instance, initialProtection(instance));
+  return Object.fromEntries(Object.entries(keysOf(instance, input)).filter(([key, value]) => before[key] !== value));
+}
+
+function protect(instance: Protected, input: ProtectionInput): ApiRequest {
+  const config = changedKeys(instance, input);
+  const shown = keysOf(instance, initialProtection(instance));
+  const revise: ApiRequest["revise"] = ({ expanded_config: current = {} }) => {
+    const present: Record<string, string> = {
+      "replication.targets": current["replication.targets"] ?? "0",
+      "replication.failover": String(/^(true|1|yes|on)$/i.test(current["replication.failover"] ?? "")),
+      "backups.target": current["backups.target"] ?? "",
+    };
+    const clash = Object.keys(config).find((key) => present[key] !== shown[key] && present[key] !== config[key]);
+    if (clash) throw new Conflict(`somebody has set ${clash} to “${present[clash]}” meanwhile`);
+    return { config };
+  };
+  const { name, project } = instance;
+  return { ...request("patch", "/1.0/instances/{name}", { name, project }, { config }), revise };
 }
 
 export const protectInstance = actionsOn<Protected>()({
@@ -40,7 +77,7 @@ export const protectInstance = actionsOn<Protected>()({
   icon: ShieldCheck,
   need: "edit",
   initial: initialProtection,
-  fields: (_, { copies }) => [
+  fields: (instance, input) => [
     {
       name: "copies",
       key: "replication.targets",
@@ -48,7 +85,11 @@ export const protectInstance = actionsOn<Protected>()({
       options: [{ value: "0", label: "None" }, "1", "2"],
       help: "Other members keep a recent copy, from which the instance can start if its member fails.",
     },
-    copies !== "0" && { name: "failover", key: "replication.failover", label: "Fail over automatically" },
+    offersFailover(instance, input) && {
+      name: "failover",
+      key: "replication.failover",
+      label: "Fail over automatically",
+    },
     {
       name: "target",
       key: "backups.target",
@@ -59,13 +100,7 @@ export const protectInstance = actionsOn<Protected>()({
       help: "The target decides when backups are made and how long they are kept; the key backups.schedule overrides the times.",
     },
   ],
-  request: (instance, input) =>
-    request(
-      "patch",
-      "/1.0/instances/{name}",
-      { name: instance.name, project: instance.project },
-      { config: changedKeys(instance, input) },
-    ),
+  request: protect,
   command: (instance, input) => {
     const changes = pairs(changedKeys(instance, input));
     return ["config", "set", instance.name, ...(changes.length > 0 ? changes : ["KEY=VALUE"])];

@@ -174,16 +174,20 @@ export const attachVolume = actionsOn<VolumeTarget>()({
           one.name,
       ),
     },
-    { name: "device", label: "Name of the device", required: true, help: "A device of that name is replaced." },
+    { name: "device", label: "Name of the device", required: true },
     content_type === "filesystem" && { name: "path", label: "Mount path", required: true },
   ],
-  request: (target, { instance, device, path }) =>
-    request(
-      "patch",
-      "/1.0/instances/{name}",
-      { name: instance, project: target.project },
-      { devices: { [device]: { type: "disk", ...deviceOf(target, path) } } },
-    ),
+  request: (target, { instance, device, path }) => {
+    const body = { devices: { [device]: { type: "disk", ...deviceOf(target, path) } } };
+    return {
+      ...request("patch", "/1.0/instances/{name}", { name: instance, project: target.project }, body),
+      revise: ({ expanded_devices }) => {
+        if (expanded_devices?.[device])
+          throw new Error(`device: ${instance} has a device of that name: choose another`);
+        return body;
+      },
+    };
+  },
   command: (target, { instance, device, path }) => [
     ...NOUN,
     "attach",

@@ -20,7 +20,7 @@ import { changedKeys, type Document, type Edit, saveObject, toYaml } from "../ca
 import { commandOf } from "../define";
 import { fieldOf } from "../errors";
 import { useRun } from "../run";
-import { fromYaml, pick, rebase, tidy } from "./draft";
+import { complete, fromYaml, pick, rebase, tidy } from "./draft";
 import { KeysForm, type KeysFormProps } from "./KeysForm";
 import { useKeys } from "./keys";
 
@@ -61,7 +61,10 @@ export function ObjectEditor(props: EditorProps) {
 
 /** The user's changes, and the version that they started from. Without changes, it follows the server. */
 function useDraft(stored: Version) {
-  const [work, setWork] = useState<{ base: Version; draft: Document; text?: string; invalid?: unknown }>();
+  const [begun, setWork] = useState<{ base: Version; draft: Document; text?: string; invalid?: unknown }>();
+  const isUndone =
+    begun && !begun.invalid && toYaml(tidy(begun.draft, begun.base.document)) === toYaml(begun.base.document);
+  const work = isUndone && begun.base.etag !== stored.etag ? undefined : begun;
   const { base, draft } = work ?? { base: stored, draft: stored.document };
   const after = tidy(draft, base.document);
   const dirty = Boolean(work?.invalid) || toYaml(after) !== toYaml(base.document);
@@ -71,7 +74,7 @@ function useDraft(stored: Version) {
   });
   const type = (text: string) => {
     try {
-      setWork({ base, draft: fromYaml(text, Object.keys(base.document)), text });
+      setWork({ base, draft: complete(fromYaml(text, Object.keys(base.document)), base.document), text });
     } catch (invalid) {
       setWork({ base, draft, text, invalid });
     }
@@ -86,7 +89,7 @@ function useDraft(stored: Version) {
     invalid: work?.invalid,
     change: (draft: Document) => setWork({ base, draft }),
     discard: () => setWork(undefined),
-    merge: () => setWork({ base: stored, draft: rebase(base.document, after, stored.document) }),
+    merge: () => setWork({ base: stored, draft: rebase(base.document, after, stored.document).merged }),
   };
 }
 
@@ -252,6 +255,7 @@ function Conflict({
   onMerge: () => void;
 }) {
   const before = toYaml(edit.before);
+  const { overridden } = rebase(edit.before, edit.after, theirs);
   const buttons = (
     <>
       <Button onPress={onClose}>Back</Button>
@@ -262,7 +266,12 @@ function Conflict({
   );
   return (
     <Dialog title={`${edit.name} has changed meanwhile`} wide onClose={onClose} onSubmit={onMerge} buttons={buttons}>
-      <p>Nothing was saved. Combining keeps both sets of changes; where both changed the same value, it keeps yours.</p>
+      <p>Nothing was saved. Combining keeps both sets of changes.</p>
+      {overridden.length > 0 && (
+        <Notice tone="warning" title="Both have changed these values, and combining keeps yours">
+          <Text>{overridden.join(", ")}</Text>
+        </Notice>
+      )}
       <div className="stack tight">
         <h3>Changes on the server</h3>
         <Diff label="Changes on the server" before={before} after={toYaml(theirs)} />

@@ -33,12 +33,46 @@ export function fromYaml(text: string, fields: readonly string[]): Document {
   return pick({ ...typed, ...texts }, fields);
 }
 
-/** Applies the user's changes to a newer version. Where both changed the same value, the user's wins. */
-export function rebase(base: Document, mine: Document, theirs: Document): Document {
-  const entries = Object.keys({ ...theirs, ...mine }).map((field) => {
-    const [old, own, other] = [base[field], mine[field], theirs[field]];
-    if (isMap(old) && isMap(own) && isMap(other)) return [field, rebase(old, own, other)];
-    return [field, toYaml(old ?? null) === toYaml(own ?? null) ? other : own];
-  });
-  return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
+const textOf = (value: unknown) => toYaml(value ?? null);
+
+/** Keeps the order of `mine`, without what the other side has removed, and with what it has added. */
+function rebaseList(base: unknown[], mine: unknown[], theirs: unknown[]): unknown[] {
+  const indexIn = (list: unknown[], item: unknown) => list.findIndex((other) => textOf(other) === textOf(item));
+  const merged = mine.filter((item) => indexIn(base, item) < 0 || indexIn(theirs, item) >= 0);
+  let position = 0;
+  for (const item of theirs) {
+    const found = indexIn(merged, item);
+    if (found >= 0) position = found + 1;
+    else if (indexIn(base, item) < 0) merged.splice(position++, 0, item);
+  }
+  return merged;
+}
+
+/** Applies the user's changes to a newer version. Where both changed the same value, the user's wins, and its path is listed. */
+export function rebase(base: Document, mine: Document, theirs: Document): { merged: Document; overridden: string[] } {
+  const overridden: string[] = [];
+  const merge = (old: unknown, own: unknown, other: unknown, path: string[]): unknown => {
+    if (textOf(own) === textOf(old)) return other;
+    if (textOf(other) === textOf(old) || textOf(other) === textOf(own)) return own;
+    if (isMap(own) && isMap(other)) return mergeMaps(isMap(old) ? old : {}, own, other, path);
+    if (Array.isArray(own) && Array.isArray(other)) return rebaseList(Array.isArray(old) ? old : [], own, other);
+    overridden.push(path.join(" › "));
+    return own;
+  };
+  const mergeMaps = (old: Document, own: Document, other: Document, path: string[]): Document => {
+    const fields = Object.keys({ ...other, ...own });
+    const entries = fields.map((field) => [field, merge(old[field], own[field], other[field], [...path, field])]);
+    return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
+  };
+  return { merged: mergeMaps(base, mine, theirs, []), overridden };
+}
+
+/** Gives the fields that the YAML omits their empty value: the server would choose a default, which the review does not show. */
+export function complete(draft: Document, stored: Document): Document {
+  const completed = { ...draft };
+  for (const [field, value] of Object.entries(stored)) {
+    if (Array.isArray(value)) completed[field] ??= [];
+    if (typeof value === "boolean") completed[field] ??= false;
+  }
+  return completed;
 }

@@ -57,6 +57,9 @@ function Placement({ target, input }: { target: Creation; input: CreationInput }
       {({ member, reason, obstacles }) => (
         <>
           {member && <Facts items={[["Member", member], reason && ["Reason", capitalize(reason)]]} />}
+          {member && !settled.target && (
+            <p className="muted">The scheduler chooses again when you create the instance.</p>
+          )}
           {obstacles.map((obstacle) => (
             <Notice key={obstacle} tone="warning">
               {capitalize(obstacle)}
@@ -88,7 +91,7 @@ function targetOf(project: string, profiles: Schema<"Profile">[]): Creation {
     size: root?.size,
     network: devices.eth0?.network,
   };
-  return { project, pool: root?.pool ?? "", inherited };
+  return { project, pool: root?.pool ?? "", devices: { ...devices, ...(root && { root }) }, inherited };
 }
 
 export default function CreatePage() {
@@ -96,10 +99,10 @@ export default function CreatePage() {
   const { has } = useAccess();
   const [[image], [type]] = [useSearchParam("image"), useSearchParam("type", INITIAL.type)];
   const [input, setInput] = useState({ ...INITIAL, image, type });
-  const { data: profiles = [] } = useList("/1.0/profiles", { project });
+  const { data: profiles } = useList("/1.0/profiles", { project });
   const target = targetOf(
     project,
-    input.profiles.flatMap((name) => profiles.filter((one) => one.name === name)),
+    input.profiles.flatMap((name) => profiles?.filter((one) => one.name === name) ?? []),
   );
   // This page stays until the next one has loaded, and a plan would then be refused: the name is taken.
   const [created, setCreated] = useState(false);
@@ -113,7 +116,8 @@ export default function CreatePage() {
   const invalid = yamlError(input.yaml);
   const error = invalid ?? outcome.error;
   const { blocked } = useAvailability()(createInstance, target);
-  const disabled = busy || (blocked ?? (invalid && "The YAML is not valid"));
+  const disabled =
+    busy || (blocked ?? (invalid ? "The YAML is not valid" : !profiles && "The profiles are not known yet"));
   const fields = present(createInstance.fields?.(target, input) ?? []);
   const keysOf = (names: string[]) =>
     fields

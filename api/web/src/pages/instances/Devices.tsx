@@ -12,6 +12,7 @@ export type InheritedDevices = Record<string, { keys: Record<string, string>; fr
 /** The devices of an instance or a profile. */
 export function Devices({ owner, inherited }: { owner: DeviceOwner; inherited?: InheritedDevices }) {
   const own = owner.document.devices;
+  const adding = { ...owner, inheritedNames: Object.keys(inherited ?? {}) };
   const rows: DeviceTarget[] = Object.keys({ ...inherited, ...own }).map((name) => ({
     ...owner,
     name,
@@ -40,13 +41,13 @@ export function Devices({ owner, inherited }: { owner: DeviceOwner; inherited?: 
         { title: "Keys", value: keysOf, mono: true, wrap: true, grow: 1, width: 160 },
         inherited && { title: "Defined by", value: originOf, width: 170, optional: 2 },
       ]}
-      toolbar={rows.length > 0 && <ActionButton action={ADD} target={owner} />}
+      toolbar={rows.length > 0 && <ActionButton action={ADD} target={adding} />}
       menu={(row) => <ActionMenu compact actions={ACTIONS} target={row} />}
       empty={
         <Empty
           icon={Cable}
           title="No devices"
-          action={<ActionButton action={ADD} target={owner} variant="primary" withCommand />}
+          action={<ActionButton action={ADD} target={adding} variant="primary" withCommand />}
         >
           Disks, network interfaces and port forwardings are devices.
         </Empty>

@@ -14,7 +14,7 @@ interface ObjectPageProps<T> {
   above?: { label: string; to: string }[];
   status?: (data: T) => ReactNode;
   /** Before the configuration. */
-  tabs?: (data: T, etag: string) => Maybe<TabSpec>[];
+  tabs?: (data: T) => Maybe<TabSpec>[];
   editor?: (data: T) => EditorOptions;
 }
 
@@ -46,7 +46,7 @@ export function ObjectPage<T extends { description: string; used_by?: string[] }
           <Tabs
             keep={{ in: object.parent }}
             tabs={[
-              ...(tabs?.(data, query.etag ?? "") ?? []),
+              ...(tabs?.(data) ?? []),
               {
                 id: "configuration",
                 label: "Configuration",

@@ -12,9 +12,9 @@ export default function ProfilePage() {
     <ObjectPage<Schema<"Profile">>
       kind={profiles}
       object={object}
-      tabs={({ description, config, devices }, etag) => {
+      tabs={({ description, config, devices }) => {
         const document = { description, config, devices };
-        return [{ id: "devices", label: "Devices", content: <Devices owner={{ ...owner, etag, document }} /> }];
+        return [{ id: "devices", label: "Devices", content: <Devices owner={{ ...owner, document }} /> }];
       }}
       editor={() => ({ entity: "instance", fields: ["description", "config", "devices"] })}
     />

@@ -56,7 +56,6 @@ export function InstanceDevices({ instance }: { instance: InstanceRow }) {
     owner: instance.name,
     project: instance.project,
     url: source.url,
-    etag: query.etag ?? "",
   } as const;
   return (
     <Loaded query={query}>
