@@ -12,6 +12,7 @@ use prometheus::Registry;
 use crate::body_buffer::Bodies;
 use crate::forward::Forwarder;
 use crate::metrics::ApiMetrics;
+use crate::metrics::protection::KnownCopies;
 use crate::peers::Peers;
 use crate::relay::Relay;
 use crate::stream::console::Consoles;
@@ -31,6 +32,7 @@ pub struct Api {
     history: Arc<Store>,
     pub(crate) registry: Registry,
     pub(crate) metrics: ApiMetrics,
+    pub(crate) known_copies: KnownCopies,
     pub(crate) bodies: Bodies,
     pub(crate) started: Instant,
 }
@@ -54,6 +56,7 @@ impl Api {
             history,
             metrics: ApiMetrics::register(&registry),
             registry,
+            known_copies: KnownCopies::default(),
             bodies: Bodies::default(),
             started: Instant::now(),
         })

@@ -1,5 +1,6 @@
 //! Metrics page: instances under the names of LXD or Incus (§4 of the contract), registered metrics under Basalt's own.
 
+pub(crate) mod protection;
 mod text;
 
 use std::time::Duration;

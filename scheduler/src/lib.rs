@@ -21,6 +21,7 @@
 //! **Out of scope.** Who proposes the decision, when, and what happens after a refusal (see the node's placement
 //! controller).
 
+pub mod backup_due;
 pub mod calendar;
 mod capacity;
 pub mod evacuate;

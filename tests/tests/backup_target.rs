@@ -115,6 +115,23 @@ fn with_data(safe: &Path) -> Vec<PathBuf> {
     inside(safe.join("data")).into_iter().flat_map(inside).collect()
 }
 
+/// Unless all parts were read in time, the error names the member and the next step.
+fn kill_the_target_during_a_restore(node: &Node, target: &Node) {
+    let all = node.api().get(&format!("{NAS}/backups")).unwrap();
+    let newest = all.as_array().unwrap().last().unwrap().as_str().unwrap();
+    let begun = node.api().call("POST", &format!("{newest}?target={}", node.name), &json!({"name": "cut"})).unwrap();
+    target.restart().unwrap();
+    match node.api().timeout(TIMEOUT).finish(&begun) {
+        Ok(_) => drop(run(node, "delete cut")),
+        Err(error) => {
+            let text = format!("{error:#}");
+            assert!(text.contains(&format!("member {}", target.name)) && !text.contains("rustls"), "{text}");
+            assert!(text.contains("Nothing was created: try again"), "{text}");
+        }
+    }
+    assert!(!run(node, "list -c n --format csv").contains("cut"));
+}
+
 #[test]
 fn a_directory_of_another_member() {
     require!(facility::testbed());
@@ -163,6 +180,8 @@ fn a_directory_of_another_member() {
         assert!(restored(two, "nas", &backup) == *state, "{backup}");
     }
 
+    kill_the_target_during_a_restore(one, two);
+
     // Each member has the key that it has now.
     let right = std::fs::read(&key).unwrap();
     std::fs::write(&key, "0".repeat(64)).unwrap();
@@ -188,7 +207,10 @@ fn a_directory_of_another_member() {
     run(one, "profile set default backups.target=nas");
     let elsewhere = format!("backup target create nas dir path={} --target {}", safe.display(), other.name);
     assert!(refused(one, &elsewhere).contains("already exists"));
-    run(one, &format!("cluster remove --force {}", two.name));
+    let remove = format!("cluster remove --force {}", two.name);
+    assert!(refused(one, &remove).contains("still answers"));
+    two.stop().unwrap();
+    run(one, &remove);
     let says_what_to_do = || Ok(refused(one, "backup list nas").contains("basalt backup target create nas"));
     wait::until_true("the error says what to do", TIMEOUT, says_what_to_do).unwrap();
     run(one, &elsewhere);
@@ -246,8 +268,17 @@ fn a_trial_restore_boots_the_container() {
     let listed = run(node, "backup list nas");
     assert!(listed.contains("DAMAGED") && listed.contains("never"), "there is no good backup: {listed}");
     counts(false);
+    let shows = |summary: &str, level: u64| {
+        let is_shown = || Ok(run(node, "info c1").contains(&format!("Backups: {summary}")));
+        wait::until_true("the verdict is shown", TIMEOUT, is_shown).unwrap();
+        assert_eq!(metric(r#"basalt_instance_protection{kind="backup",name="c1",project="default"}"#), Some(level));
+        assert!(run(node, "backup target list").contains("1 DAMAGED"));
+        assert_eq!(metric(r#"basalt_backup_target_verdict{target="nas"}"#), Some(3));
+    };
+    shows("Damaged", 3);
     run(node, "backup run nas c1");
     counts(true);
+    shows("Partly damaged", 2);
     let listed = run(node, "backup list nas");
     assert!(listed.matches("DAMAGED").count() == 1 && !listed.contains("never"), "{listed}");
     run(node, "backup restore nas c1 again");

@@ -159,6 +159,7 @@ fn prometheus_scrapes_every_member() {
             "basalt_instance_memory_limit_bytes{name=\"m1\",project=\"default\",type=\"container\"} 67108864\n"
         )
     );
+    assert!(ours.contains("basalt_instance_running{name=\"m1\",project=\"default\"} 1\n"), "{ours}");
     assert!(!ours.contains("lxd_") && !ours.contains("incus_"), "{ours}");
     // Metrics for operators of the cluster.
     for name in [

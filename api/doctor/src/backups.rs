@@ -1,22 +1,13 @@
-//! Scheduled backups that are overdue or were never verified. Those that have failed have warnings.
-
-use std::collections::BTreeMap;
+//! Scheduled backups that are overdue, damaged or were never verified. Those that have failed have warnings.
 
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET};
-use basalt_model::schedule::Schedule;
 use basalt_model::{ClusterState, Timestamp};
 use basalt_port::clock;
-use basalt_scheduler::calendar;
-use basalt_scheduler::snapshot_schedule::MINUTE;
+use basalt_scheduler::backup_due::{DueTimes, MONTH};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
-
-/// Minutes that a backup may take to begin.
-const GRACE: u64 = 60;
-/// Minutes that cover a monthly schedule.
-const MONTH: u64 = 32 * 24 * 60;
 
 pub(crate) fn check(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     if state.backup_targets.is_empty() {
@@ -25,25 +16,22 @@ pub(crate) fn check(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
         return state.ready_volumes().next().map(|_| finding).into_iter().collect();
     }
     let mut found = overdue(state, now);
+    found.extend(state.backup_targets.values().filter_map(|target| damaged(state, target)));
     found.extend(state.backup_targets.values().filter_map(|target| unverified(state, target, now)));
     found
 }
 
 fn overdue(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
-    // Many volumes share few schedules.
-    let mut due = BTreeMap::new();
+    let mut due_times = DueTimes::new(now);
     for volume in state.ready_volumes() {
         let name = BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name()));
         let Some(target) = name.and_then(|name| state.backup_targets.get(&name)) else { continue };
         let own = volume.config_value(BACKUPS_SCHEDULE.name());
-        let schedule = || BACKUPS_SCHEDULE.read(own).unwrap_or_else(|| target.schedule());
-        let due = *due.entry((&target.name, own)).or_insert_with(|| last_due(&schedule(), now));
         let series = state.series.get(&(volume.id, target.name.clone()));
         let last = series.and_then(|series| series.last.as_ref());
-        let is_running = series.is_some_and(|series| series.current.is_some());
-        let since = last.map_or(volume.created_at(), |run| run.at);
-        if is_running || last.is_some_and(|run| run.failed.is_some()) || due.is_none_or(|due| due <= since) {
+        let has_failed = last.is_some_and(|run| run.failed.is_some());
+        if has_failed || !due_times.is_overdue(target, own, series, volume.created_at()) {
             continue;
         }
         let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().suffix());
@@ -59,11 +47,16 @@ fn overdue(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     found
 }
 
-/// Returns the last time of a schedule at which a backup should have begun by now.
-fn last_due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
-    let last = (now.0 / MINUTE).saturating_sub(GRACE);
-    let mut times = (last.saturating_sub(MONTH)..=last).rev().map(|minute| Timestamp(minute * MINUTE));
-    times.find(|at| schedule.names(calendar::minute(*at)))
+/// Reports the targets in which their checks have found damage. A restore may find it without a trial.
+fn damaged(state: &ClusterState, target: &BackupTarget) -> Option<Finding> {
+    let name = &target.name;
+    let count = state.damaged_backups(name);
+    let remedy =
+        format!("check the storage of the target, then delete what `basalt backup list {name}` shows as damaged");
+    // A failed trial has its own warning.
+    let is_news = count > 0 && state.failed_trials(target).is_empty();
+    is_news
+        .then(|| Finding::new(ERROR, "backups", format!("{count} of the backups in {name} cannot be restored"), remedy))
 }
 
 fn unverified(state: &ClusterState, target: &BackupTarget, now: Timestamp) -> Option<Finding> {

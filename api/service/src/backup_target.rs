@@ -5,6 +5,7 @@
 //!  backups, verify --> the target itself, which knows what it holds
 //! ```
 
+mod series;
 pub mod stored;
 pub mod verify;
 pub mod verify_schedule;
@@ -24,7 +25,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::outcome::{self, Listed, Outcome, Shown};
-use crate::{etag, spec};
+use crate::{etag, protection, spec};
 
 pub const ROOT: &str = "/1.0/backup-targets";
 
@@ -39,7 +40,8 @@ fn url(name: &BackupTargetName) -> String {
     format!("{ROOT}/{name}")
 }
 
-fn show(view: &StateView, backup_target: &BackupTarget) -> wire::BackupTarget {
+fn show(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
+    let view = &call.view;
     let owner = backup_target.owner.and_then(|owner| view.members.get(&owner));
     let runs = view.series.iter().filter(|((_, of), _)| *of == backup_target.name);
     wire::BackupTarget {
@@ -48,6 +50,7 @@ fn show(view: &StateView, backup_target: &BackupTarget) -> wire::BackupTarget {
         driver: backup_target.kind.as_str().into(),
         config: backup_target.config.clone(),
         location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
+        verdict: protection::backup::of_target(view, &call.tasks.cluster.standing(), backup_target),
         used_by: view.backup_target_users(&backup_target.name),
         runs: runs.filter_map(|((volume, _), series)| show_run(view, *volume, series)).collect(),
         verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
@@ -74,12 +77,12 @@ fn tag(backup_target: &BackupTarget) -> String {
 }
 
 pub async fn list(call: Call, filter: Filter) -> Listed<wire::BackupTarget> {
-    filter.select(call.view.backup_targets.values().map(|target| (url(&target.name), show(&call.view, target))))
+    filter.select(call.view.backup_targets.values().map(|target| (url(&target.name), show(&call, target))))
 }
 
 pub async fn get(call: Call, name: String) -> Shown<wire::BackupTarget> {
     let backup_target = find(&call, &name)?;
-    outcome::tagged(show(&call.view, &backup_target), &tag(&backup_target))
+    outcome::tagged(show(&call, &backup_target), &tag(&backup_target))
 }
 
 /// Checks the configuration that replaces the `present` one, and removes unset keys.

@@ -132,6 +132,7 @@ pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, sta
         instance: self::instance(view, instance),
         backups: backups(view, instance.id),
         placement: None,
+        protection: None,
         not_backed_up: saved.map(|found| crate::saved_disks::left_out(view, found, true)).unwrap_or_default(),
         backup_warning: saved.and_then(|found| crate::saved_disks::long_pause(view, found)),
         state: State {

@@ -24,7 +24,7 @@ const VALUES: &[(&str, &str, &[&str])] = &[
         &["creation", "import", "target", "move", "evacuation", "return", "rebalancing", "failover"],
     ),
     ("InstanceState", "status", STATES),
-    ("Member", "status", &["Online", "Offline", "Evacuated"]),
+    ("Member", "status", &["Online", "Offline", "Evacuated", "Unknown"]),
     ("Migration", "status", &["waiting", "copying", "stopping", "down"]),
     ("NetworkPeer", "status", &["Created", "Pending"]),
     ("Pool", "status", &["Created", "Pending", "Errored"]),
@@ -34,7 +34,7 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ("Warning", "status", &["new", "acknowledged", "resolved"]),
     ("WatchMessage", "type", &["snapshot", "changes", "heartbeat"]),
     ("WatchRow", "activity", &["", "creating", "starting", "stopping", "restarting", "freezing", "moving", "deleting"]),
-    ("WatchRow", "status", STATES),
+    ("WatchRow", "status", &["Running", "Stopped", "Frozen", "Error", "Unknown"]),
     ("WatchRow", "type", KINDS),
 ];
 

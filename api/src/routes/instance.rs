@@ -18,6 +18,7 @@ use basalt_service::filter::Filter;
 use basalt_service::instance::migrate::plan;
 use basalt_service::instance::{self as service, delete, patch, post, rebuild, volatile};
 use basalt_service::outcome::Outcome;
+use basalt_service::protection::{Assessor, standby_age};
 use basalt_service::render;
 use basalt_types::instance::{Put, Rename};
 use serde_json::{Map, Value};
@@ -139,9 +140,16 @@ async fn list(call: HttpCall) -> Reply {
             reply::list(all.filter(|i| filter.takes(i)))
         }
         _ => {
-            let (fields, ages) = (call.fields()?, call.ports.telemetry.standby_ages().await);
+            let fields = call.fields()?;
+            let copies = call.ports.telemetry.standby_copies().await;
             let live = call.ports.telemetry.live().await;
-            let full = |i: &&Instance| render::full(&call.view, i, live.get(&i.id), ages.get(&i.id).copied());
+            let standing = call.tasks.cluster.standing();
+            let mut assessor = Assessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
+            let mut full = |i: &&Instance| {
+                let mut full = render::full(&call.view, i, live.get(&i.id), standby_age(&copies, i.id));
+                full.protection = Some(assessor.assess(i));
+                full
+            };
             let all = instances.iter().map(|i| call.redacted(&i.project, full(i)));
             let chosen = all.filter(|i| filter.takes(i)).map(|i| render::only(i, fields.as_deref()));
             reply::list(chosen)
@@ -184,8 +192,11 @@ async fn get(call: HttpCall, name: String) -> Reply {
             return Ok(response);
         }
     }
-    let standby_age = telemetry.standby_ages().await.remove(&instance.id);
-    let mut full = render::full(&call.view, &instance, live.as_ref(), standby_age);
+    let copies = telemetry.standby_copies().await;
+    let mut full = render::full(&call.view, &instance, live.as_ref(), standby_age(&copies, instance.id));
+    let standing = call.tasks.cluster.standing();
+    let mut assessor = Assessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
+    full.protection = Some(assessor.assess(&instance));
     full.placement = service::placement::explained(&call, &instance);
     reply::sync_etag(call.redacted(&instance.project, full), &etag)
 }

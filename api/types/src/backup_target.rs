@@ -17,6 +17,8 @@ pub struct BackupTarget {
     pub config: Map,
     /// The member that has the directory; `none` for a store.
     pub location: String,
+    /// Whether its backups can be relied on.
+    pub verdict: super::protection::Verdict,
     /// What is backed up to it.
     pub used_by: Vec<String>,
     /// How the last backup of each instance and volume went.
@@ -82,7 +84,7 @@ pub struct StoredBackup {
     pub series: String,
     /// The member that has the volume, or had it at its last backup. Empty for instances, and if it is not known.
     pub location: String,
-    /// Name of the instance or volume. If it was renamed, that of its last backup.
+    /// Current name of the instance or volume. If it no longer exists, that of its last backup.
     pub name: String,
     pub project: String,
     /// `container`, `virtual-machine` or `custom`.
@@ -124,8 +126,11 @@ pub struct RunPost {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "BackupRestorePost"))]
 #[serde(default)]
 pub struct RestorePost {
-    /// Empty for the old name.
+    /// Empty for the name under which the backup is listed.
     pub name: String,
+    /// Keeps the writable host paths and the existing storage volumes of an instance, even if others use them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_disks: bool,
     /// Restores an instance without the storage volumes in its backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub instance_only: bool,

@@ -51,6 +51,9 @@ pub struct Full {
     /// Only in the response for a single instance, and only if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<super::placement::Placement>,
+    /// Whether it could fail over, and whether its standby copies and backups are good.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<super::protection::Protection>,
     pub state: State,
     pub snapshots: Vec<Snapshot>,
 }
@@ -139,6 +142,10 @@ pub struct Source {
     /// In a refresh, without the snapshots that are older than the newest common one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refresh_exclude_older: bool,
+    /// Attach the storage volumes and writable host paths of the source. By default, a copy gets copies of the volumes
+    /// and none of these paths.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub share_disks: bool,
     /// URL of the operation of another server that sends the instance.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub operation: String,
@@ -219,6 +226,10 @@ pub struct Rename {
     /// that its last changes take too long, it is not moved. Without this, it is down for as short as possible.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_downtime_ms: Option<u64>,
+    /// The member that the plan of this move has named. The instance goes there, or the request is refused. Unlike a member
+    /// in `?target=`, it does not keep a later rebalancing from moving the instance.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub planned_member: String,
     /// The other server, if this one connects to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,

@@ -38,6 +38,7 @@ pub mod placement;
 pub mod pool;
 pub mod profile;
 pub mod project;
+pub mod protection;
 pub mod recover;
 pub mod resources;
 pub mod server;

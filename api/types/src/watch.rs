@@ -37,6 +37,7 @@ pub struct Row {
     #[serde(rename = "type")]
     pub kind: String,
     pub microvm: bool,
+    /// As for the instance, or `Unknown` for the guests of other members while this one has no quorum.
     pub status: String,
     /// The request in progress; empty if there is none.
     pub activity: String,
@@ -58,9 +59,14 @@ pub struct Row {
     pub snapshots: usize,
     /// Members that keep a standby copy.
     pub standbys: Vec<String>,
-    /// Whether another member takes over when its own is lost.
+    /// The value of `replication.targets`.
+    pub wanted_standbys: usize,
+    /// The value of `replication.failover`. `protection` says whether it would work.
     pub failover: bool,
     pub backup: Option<Backup>,
+    pub protection: super::protection::Protection,
+    /// The lost member from which it was taken over, if that was its last move.
+    pub taken_over_from: String,
     /// Why it is down, or why its last request failed.
     pub error: String,
 }
@@ -71,6 +77,7 @@ pub struct Row {
 #[serde(default)]
 pub struct Backup {
     pub target: String,
+    /// Time of the newest backup that is not known to be damaged or deleted.
     pub last_success: Option<String>,
     /// Why the last backup failed.
     pub error: String,

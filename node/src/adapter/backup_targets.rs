@@ -141,6 +141,7 @@ impl Port for NodeBackupTargets {
         id: &str,
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
+        let origin = (Arc::clone(&self.backup_targets), backup_target.clone());
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
         let index = index(&backup_target, series, &saved).await.map_err(reported)?;
         let volumes: Vec<VolumeId> =
@@ -149,7 +150,7 @@ impl Port for NodeBackupTargets {
         let (pools, incoming_volumes) = (Arc::clone(&self.pools), Arc::clone(&self.incoming_volumes));
         Ok(Box::new(Opened {
             index,
-            content: Content { backup_target, series, guid: saved.guid, check, pools },
+            content: Content { backup_target, series, guid: saved.guid, check, pools, origin },
             incoming_volumes,
         }))
     }
@@ -163,14 +164,15 @@ impl Port for NodeBackupTargets {
         self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
     }
 
-    async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
-        let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
+    async fn remove(&self, name: &BackupTargetName, id: &str) -> Result<(), PortError> {
+        let (backup_target, series, saved) = find(&self.backup_targets, name, id).await?;
         if is_volume_series(series) {
             return Err(PortError::Conflict(
                 "this volume is part of the backup of an instance: delete that one".into(),
             ));
         }
         backup_target.remove(series, saved.guid).await.map_err(reported)?;
+        self.backup_targets.request_check(name, series).await;
         let view = self.backup_targets.cluster.view();
         let running: Vec<Guid> = view.series.values().filter_map(|known| known.current.map(Guid::from)).collect();
         // Ids begin with the time. Older orphans may have been kept as bases of this backup.
@@ -206,6 +208,8 @@ struct Content {
     guid: Guid,
     check: bool,
     pools: Arc<Pools>,
+    /// The target, which is checked for damage if the restore fails.
+    origin: (Arc<BackupTargets>, BackupTargetName),
 }
 
 #[derive(Debug)]
@@ -227,12 +231,16 @@ impl IncomingVolume for Rest {
 #[async_trait]
 impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { content: Content { backup_target, series, guid, check, pools }, growth, .. } = *self;
+        let Rest { content: Content { backup_target, series, guid, check, pools, origin }, growth, .. } = *self;
         let progress = Progress::new();
         let _shown = pools.transfers.show(to.id, &progress);
         let restored = backup_target
             .restore((series, guid), (store, &growth::widened(store, to, &growth)), check, &progress)
             .await;
+        if restored.is_err() {
+            let (targets, name) = origin;
+            targets.request_check(&name, series).await;
+        }
         growth::fit(store, to, growth, restored).await
     }
 }

@@ -82,13 +82,48 @@ pub struct Series {
     /// Level 10: when the last trial restore ended that succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified_at: Option<Timestamp>,
+    /// Level 11: what the volume's owner last found in the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contents: Option<Contents>,
 }
 
 impl Series {
     /// Returns a series without backups.
     pub fn new(id: VolumeId) -> Self {
-        Series { id, current: None, last: None, newest: Timestamp::NEVER, trial: None, verified_at: None }
+        Series {
+            id,
+            current: None,
+            last: None,
+            newest: Timestamp::NEVER,
+            trial: None,
+            verified_at: None,
+            contents: None,
+        }
     }
+
+    /// Returns what the target has of this series, unless a backup was made after it was checked.
+    pub fn contents(&self) -> Option<Contents> {
+        self.contents.filter(|contents| contents.newest == self.newest)
+    }
+
+    /// Returns the time of the newest backup that is not known to be damaged or deleted.
+    pub fn last_good(&self) -> Option<Timestamp> {
+        match self.contents() {
+            Some(contents) => contents.last_good,
+            None => (self.newest != Timestamp::NEVER).then_some(self.newest),
+        }
+    }
+}
+
+/// What a target has of a series. Only the target knows which backups are damaged or were deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    /// [`Series::newest`] when the target was read. A later backup supersedes this.
+    pub newest: Timestamp,
+    /// When the newest backup was made that is not known to be damaged.
+    pub last_good: Option<Timestamp>,
+    /// Number of backups that are damaged, or build on one that is.
+    pub damaged: usize,
 }
 
 /// An attempt to make a backup, which is over.
@@ -192,6 +227,12 @@ impl ClusterState {
         });
         let volumes = self.volumes.values().filter(|found| found.owner == node && key.text(&found.config) == target);
         instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id)).collect()
+    }
+
+    /// Returns how many damaged backups of existing instances and volumes were last found in a target.
+    pub fn damaged_backups(&self, target: &BackupTargetName) -> usize {
+        let series = self.series.iter().filter(|((_, of), _)| of == target);
+        series.filter_map(|(_, series)| series.contents).map(|contents| contents.damaged).sum()
     }
 
     /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.

@@ -5,12 +5,13 @@ mod last_good;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use basalt_model::backup_target::Contents;
 use basalt_model::volume::Record;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_runtime::metrics::counter;
 use prometheus::{IntCounter, IntGaugeVec, Opts, Registry};
 
-use last_good::{Key, LastGood};
+use last_good::Key;
 
 /// Counters of this member's scheduled backups, and the last trial restore from each target.
 #[derive(Debug, Clone)]
@@ -21,7 +22,7 @@ pub struct BackupMetrics {
     verified: IntGaugeVec,
     verified_at: IntGaugeVec,
     succeeded_at: IntGaugeVec,
-    last_good: Arc<Mutex<BTreeMap<Key, LastGood>>>,
+    last_good: Arc<Mutex<BTreeMap<Key, Contents>>>,
 }
 
 impl BackupMetrics {
@@ -84,11 +85,11 @@ impl BackupMetrics {
         }
     }
 
-    fn last_good(&self) -> MutexGuard<'_, BTreeMap<Key, LastGood>> {
+    fn last_good(&self) -> MutexGuard<'_, BTreeMap<Key, Contents>> {
         self.last_good.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn set_last_success(&self, view: &ClusterState, key: &Key, good: Option<&LastGood>) {
+    fn set_last_success(&self, view: &ClusterState, key: &Key, good: Option<&Contents>) {
         let Some(volume) = view.volume(key.0) else { return };
         let name = match volume.record {
             Record::Root(instance) => instance.name.to_string(),
@@ -96,7 +97,7 @@ impl BackupMetrics {
         };
         let newest = view.series.get(key).map(|series| series.newest).filter(|at| *at != Timestamp::NEVER);
         let good = good.filter(|good| Some(good.newest) == newest);
-        let at = good.map_or(newest, |good| good.at).unwrap_or(volume.created_at());
+        let at = good.map_or(newest, |good| good.last_good).unwrap_or(volume.created_at());
         let gauge = self.succeeded_at.with_label_values(&[key.1.as_str(), volume.project().as_str(), name.as_str()]);
         gauge.set(i64::try_from(at.secs()).unwrap_or(i64::MAX));
     }
@@ -117,7 +118,8 @@ mod tests {
         web.created_at = Timestamp(5_000_000);
         state.instances.insert(web.id, web);
         let (key, second) = ((source, nas), |number: u64| Timestamp(number * 1_000_000));
-        let read = |newest, at: Option<u64>| Some(LastGood { newest: second(newest), at: at.map(second) });
+        let read =
+            |newest, at: Option<u64>| Some(Contents { newest: second(newest), last_good: at.map(second), damaged: 0 });
         for (newest, good, seconds) in [
             (Timestamp::NEVER, None, 5),
             (second(9), None, 9),

@@ -16,11 +16,13 @@ mod secret;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use basalt_model::backup_target::{BackupTarget as Target, BackupTargetKind};
-use basalt_model::{BackupTargetName, Cluster, NodeId, Timestamp, keys};
+use basalt_model::backup_target::{BackupTarget as Target, BackupTargetKind, Contents, Series};
+use basalt_model::command::BackupTargetCommand;
+use basalt_model::level::LEVEL_11;
+use basalt_model::{BackupTargetName, Cluster, Command, NodeId, Timestamp, VolumeId, keys};
 use basalt_storage::Error;
 
-use crate::repository::Repository;
+use crate::repository::{Repository, belongs_to};
 use crate::store::ObjectStore;
 use crate::store::dir::Directory;
 use crate::store::s3::Stores;
@@ -53,6 +55,29 @@ impl BackupTargets {
         let target =
             view.backup_targets.get(name).ok_or_else(|| Error::NotFound { what: format!("backup target {name}") })?;
         Repository::open(self.store(target).await?, secret::key(&self.keys, name).await?).await
+    }
+
+    /// Tells the cluster what a target has of the series of a volume. Returns whether that was recorded.
+    pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
+        if self.cluster.view().feature_level < LEVEL_11 {
+            return false;
+        }
+        let checked = BackupTargetCommand::Checked { backup_target: key.1.clone(), volume: key.0, contents };
+        let proposed = self.cluster.propose(Command::BackupTarget(checked)).await;
+        proposed.inspect_err(|error| tracing::debug!(%error, "cannot record the check of a backup series")).is_ok()
+    }
+
+    /// Has the owner of a volume read its series again, after a backup was deleted or could not be restored. `series` may be
+    /// that of a storage volume within the backups of an instance.
+    pub async fn request_check(&self, name: &BackupTargetName, series: VolumeId) {
+        let view = self.cluster.view();
+        let is_affected = |known: &Series| known.id == series || belongs_to(series, known.id);
+        let key =
+            view.series.iter().find(|(key, known)| key.1 == *name && is_affected(known)).map(|(key, _)| key.clone());
+        if let Some(key) = key {
+            // Otherwise, the hourly check finds the change.
+            self.record_contents(&key, None).await;
+        }
     }
 
     /// Opens a target that the cluster does not know yet, and begins to use its place if that is empty.

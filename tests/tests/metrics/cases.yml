@@ -38,6 +38,8 @@ well:
   basalt_backup_verified_timestamp_seconds{target="nas"}: -604800
   basalt_backup_last_success_timestamp_seconds{name="web", project="default", target="nas"}: [-86400, null, null]
   basalt_standby_age_seconds{name="web", project="default"}: [null, 50, null]
+  basalt_backup_target_verdict{target="nas"}: 0
+  basalt_instance_protection{kind="failover", name="web", project="default"}: [0, null, null]
   basalt_failover_takeovers_total: 1
   basalt_migration_downtime_seconds_count: 1
   basalt_network_transactions_total: 0+1
@@ -115,6 +117,12 @@ ill:
   BasaltTrialRestoreOverdue:
     series:
       basalt_backup_verified_timestamp_seconds{target="nas"}: -777600
+  BasaltBackupTargetUnsound:
+    series:
+      basalt_backup_target_verdict{target="nas"}: 2
+  BasaltInstanceUnprotected:
+    series:
+      basalt_instance_protection{kind="failover", name="web", project="default"}: [3, null, null]
   BasaltStandbyCopyOld:
     series:
       basalt_standby_age_seconds{name="web", project="default"}: [null, 3000+60, null]

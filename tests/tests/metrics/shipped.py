@@ -20,6 +20,8 @@ OPTIONAL = {
         f"basalt_{name}": ("node/tests/metrics.rs", f"basalt_{name}")
         for name in ["standby_age_seconds", "backup_last_success_timestamp_seconds", "backup_verified", "backup_verified_timestamp_seconds"]
     },
+    "basalt_backup_target_verdict": ("api/src/metrics/protection.rs", "basalt_backup_target_verdict"),
+    "basalt_instance_protection": ("api/src/metrics/protection.rs", "basalt_instance_protection"),
     # Only where the kernel counts accesses to disks, or for disks with a size.
     **{
         f"basalt_instance_{name}": ("api/src/metrics/text.rs", name)

@@ -158,6 +158,20 @@ groups:
         annotations:
           summary: The last trial restore from {{ $labels.target }} was {{ $value | humanizeDuration }} ago.
 
+      - alert: BasaltBackupTargetUnsound
+        expr: max by (target) (basalt_backup_target_verdict{job="basalt"}) >= 2
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The backups in {{ $labels.target }} cannot be relied on.
+
+      - alert: BasaltInstanceUnprotected
+        expr: basalt_instance_protection{job="basalt"} == 3
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.kind }} of {{ $labels.name }} ({{ $labels.project }}) does not protect it.
+
       - alert: BasaltStandbyCopyOld
         expr: basalt_standby_age_seconds{job="basalt"} > 3600
         for: 5m

@@ -6,6 +6,7 @@ use anyhow::Result;
 use basalt_client::Client;
 use basalt_types::cluster::Member;
 use basalt_types::instance::{Full, Instance};
+use basalt_types::protection::Level;
 use basalt_types::state::Interface;
 use basalt_types::warning::Warning;
 use clap::Args;
@@ -116,7 +117,19 @@ fn describe(full: &Full) -> Result<String> {
     line("Created", &output::time(&instance.created_at))?;
     line("Last used", &output::time(&instance.last_used_at))?;
     line("Standby copy", &state.standby_age.map_or_else(String::new, |age| format!("{age}s old")))?;
-    for warning in &state.standby_warnings {
+    let mut reasons = Vec::new();
+    if let Some(protection) = &full.protection {
+        let labelled = [
+            ("Failover", &protection.failover),
+            ("Standby copies", &protection.standby),
+            ("Backups", &protection.backup),
+        ];
+        for (label, verdict) in labelled.into_iter().filter(|(_, verdict)| verdict.level != Level::Off) {
+            line(label, &verdict.to_string())?;
+            reasons.push(&verdict.reason);
+        }
+    }
+    for warning in state.standby_warnings.iter().filter(|warning| !reasons.contains(warning)) {
         line("Warning", warning)?;
     }
     line("Backup warning", full.backup_warning.as_deref().unwrap_or_default())?;

@@ -21,7 +21,8 @@ pub(crate) struct List {
     filters: Vec<String>,
     /// Columns: n name, s state, 4 IPv4, 6 IPv6, t type, S snapshots, L location, p pid, P profiles, m memory, M memory
     /// in percent, D disk, N processes, u CPU time, U start time, c created, l last used, a architecture, b storage
-    /// pool, f image, F full image fingerprint, d description, e project, r age of the newest standby copy; or
+    /// pool, f image, F full image fingerprint, d description, e project, r age of the newest standby copy,
+    /// o whether it could fail over, B the state of its backups; or
     /// comma-separated keys, as KEY:HEADING:WIDTH or devices:DEVICE.KEY:HEADING:WIDTH (heading and width are optional)
     #[arg(short, long)]
     columns: Option<String>,

@@ -4,7 +4,7 @@ use basalt_service::server::warning;
 
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::metrics::{Daemon, Names, Sample, page};
+use crate::metrics::{Daemon, Names, Sample, page, protection};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
@@ -33,10 +33,10 @@ async fn get(call: HttpCall) -> Reply {
     let restriction = call.who.restriction(&call.view);
     let visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
     let live = call.ports.telemetry.here();
-    let samples: Vec<Sample> = call
-        .view
-        .assigned_to(me)
-        .filter(|i| visible(&i.project) && wanted.as_ref().is_none_or(|p| *p == i.project))
+    let own = call.view.assigned_to(me);
+    let own: Vec<_> = own.filter(|i| visible(&i.project) && wanted.as_ref().is_none_or(|p| *p == i.project)).collect();
+    let samples: Vec<Sample> = own
+        .iter()
         .filter_map(|i| {
             Some(Sample {
                 name: i.name.to_string(),
@@ -54,5 +54,13 @@ async fn get(call: HttpCall) -> Reply {
         warnings: warning::open(&call),
     });
     let registry = all.then_some(&call.api.registry);
-    Ok(reply::raw(CONTENT_TYPE, page(names, &samples, daemon, registry)))
+    let mut text = protection::of_instances(&call, &call.api.known_copies, &own);
+    if names == Names::Basalt {
+        text.push_str(&protection::running(&own));
+    }
+    if all {
+        text.push_str(&protection::of_targets(&call));
+    }
+    text.push_str(&page(names, &samples, daemon, registry));
+    Ok(reply::raw(CONTENT_TYPE, text))
 }

@@ -5,9 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::member::Member;
-use basalt_model::{InstanceId, NodeId, ProjectName, StateView, Table};
+use basalt_model::port::Standing;
+use basalt_model::{InstanceId, ProjectName, StateView, Table};
+use basalt_port::clock;
 use basalt_service::Service;
+use basalt_service::protection::{Assessor, Copies, is_cut_off, standby_age};
 use basalt_service::render::Live;
+use basalt_types::protection::Level;
 use basalt_types::watch::{Row, Usage};
 use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::watch;
@@ -24,6 +28,8 @@ const USAGE: Duration = Duration::from_secs(10);
 const EARLY: Duration = Duration::from_secs(1);
 const EARLY_FOR: Duration = Duration::from_secs(30);
 const EARLY_REST: u32 = 50;
+/// Interval at which the contact with the leader is checked. Losing it does not change the state.
+const CONTACT: Duration = Duration::from_secs(1);
 
 /// The table at one moment. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -36,7 +42,7 @@ pub(super) struct Frame {
 /// What the members have reported.
 struct Samples {
     live: Live,
-    copies: BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+    copies: Copies,
     took: Duration,
 }
 
@@ -49,11 +55,13 @@ async fn gather(service: &Service) -> Samples {
 /// Publishes frames until nobody receives them.
 pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Frame>>) {
     let samples = gather(&service).await;
-    let mut feed = Feed::new(service.latest(), &samples);
+    let mut feed = Feed::new(service.latest(), &service.tasks.cluster.standing(), &samples);
     drop(samples);
     frames.send_replace(Some(feed.frame.clone()));
     let mut earliest = Instant::now() + PAUSE;
     let mut gathering: Option<BoxFuture<'_, Samples>> = None;
+    let mut contact = tokio::time::interval(CONTACT);
+    contact.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let (version, has_news) = (feed.view.version, feed.has_news);
         let changed = async {
@@ -70,8 +78,9 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
                 gathering = None;
                 feed.take(&samples);
             }
+            _ = contact.tick() => feed.has_news |= is_cut_off(&service.tasks.cluster.standing()) != feed.is_cut_off,
             () = changed => {
-                feed.follow(service.latest());
+                feed.follow(service.latest(), &service.tasks.cluster.standing());
                 frames.send_replace(Some(feed.frame.clone()));
                 earliest = Instant::now() + PAUSE;
             }
@@ -85,7 +94,10 @@ struct Feed {
     frame: Frame,
     /// Of all guests with a sample.
     addresses: BTreeMap<InstanceId, Vec<String>>,
-    /// Rows whose addresses have changed.
+    copies: Copies,
+    /// Whether `frame` is that of a member without a quorum.
+    is_cut_off: bool,
+    /// Rows whose addresses have changed, or whose verdicts may have.
     outdated: BTreeSet<InstanceId>,
     /// Whether there are samples that the listeners have not seen.
     has_news: bool,
@@ -96,14 +108,22 @@ struct Feed {
 }
 
 impl Feed {
-    fn new(view: StateView, samples: &Samples) -> Self {
-        let (frame, addresses, outdated, starting) = Default::default();
-        let (usage_due, early_due) = (Instant::now(), Instant::now());
-        let mut feed =
-            Feed { view: view.clone(), frame, addresses, outdated, has_news: false, starting, usage_due, early_due };
+    fn new(view: StateView, standing: &Standing, samples: &Samples) -> Self {
+        let mut feed = Feed {
+            view: view.clone(),
+            frame: Frame::default(),
+            addresses: BTreeMap::new(),
+            copies: Copies::new(),
+            is_cut_off: false,
+            outdated: BTreeSet::new(),
+            has_news: false,
+            starting: BTreeMap::new(),
+            usage_due: Instant::now(),
+            early_due: Instant::now(),
+        };
         feed.take(samples);
         feed.outdated.extend(view.instances.keys());
-        feed.follow(view);
+        feed.follow(view, standing);
         feed.starting.clear();
         feed
     }
@@ -121,9 +141,12 @@ impl Feed {
         let now = Instant::now();
         self.early_due = now + EARLY.max(took.saturating_mul(EARLY_REST));
         if now >= self.usage_due {
-            let age = |id: &InstanceId| copies.get(id)?.iter().map(|(_, age)| *age).min();
+            // Verdicts also change with the time, and with the ages of copies.
+            let is_protected = |row: &Row| row.protection.verdicts().iter().any(|(_, found)| found.level != Level::Off);
+            self.outdated.extend(self.frame.rows.iter().filter(|(_, held)| is_protected(&held.1)).map(|(id, _)| *id));
+            self.copies.clone_from(copies);
             let ids: BTreeSet<&InstanceId> = live.keys().chain(copies.keys()).collect();
-            let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live.get(id), age(id))));
+            let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live.get(id), standby_age(copies, *id))));
             self.frame.usage = Arc::new(usage.collect());
             self.usage_due = now + USAGE;
         }
@@ -131,15 +154,23 @@ impl Feed {
     }
 
     /// Renders the rows that may differ in `view`.
-    fn follow(&mut self, view: StateView) {
+    fn follow(&mut self, view: StateView, standing: &Standing) {
         let mut ids = std::mem::take(&mut self.outdated);
         ids.extend(affected(&self.view, &view));
+        if self.is_cut_off != is_cut_off(standing) {
+            self.is_cut_off = !self.is_cut_off;
+            ids.extend(view.instances.keys());
+        }
+        let mut assessor = Assessor::new(&view, standing, Some(&self.copies), clock::now());
         for id in ids {
             let Some(instance) = view.instances.get(&id) else {
                 self.frame.rows.remove(&id);
                 continue;
             };
-            let row = row::row(&view, instance, self.addresses.get(&id));
+            let mut row = row::row(&view, instance, self.addresses.get(&id), assessor.assess(instance));
+            if self.is_cut_off {
+                row = row::without_quorum(row, instance, standing.me);
+            }
             let before = self.frame.rows.get(&id).map(|held| &held.1);
             if before == Some(&row) {
                 continue;
@@ -172,7 +203,7 @@ fn affected(old: &StateView, new: &StateView) -> BTreeSet<InstanceId> {
 mod tests {
     use basalt_model::backup_target::Series;
     use basalt_model::member::Health;
-    use basalt_model::{ClusterState, Timestamp, Version, testing};
+    use basalt_model::{ClusterState, NodeId, Timestamp, Version, testing};
 
     use super::*;
 

@@ -7,6 +7,7 @@ use basalt_model::{Cluster, InstanceId, ProjectName};
 use basalt_port::clock;
 use basalt_service::Call;
 use basalt_service::identity::Identity;
+use basalt_service::protection::is_cut_off;
 use basalt_types::watch::{Message, Row};
 use tokio::time::{Instant, timeout};
 
@@ -17,8 +18,6 @@ use super::{Frames, difference};
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// Interval at which the member's contact with the leader is checked. Losing it does not change the state.
 const CONTACT: Duration = Duration::from_millis(500);
-/// Silence after which the last known leader no longer counts. An election takes less.
-const LEADER_LOST: Duration = Duration::from_secs(5);
 
 /// Produces the messages for one connection.
 #[derive(Debug)]
@@ -94,12 +93,11 @@ impl Listener {
             Some(_) => "changes",
         };
         let standing = self.cluster.standing();
-        let is_heard = !standing.stale || standing.last_contact.is_some_and(|silence| silence < LEADER_LOST);
         Message {
             kind: kind.into(),
             time: clock::now_text(),
             stale: standing.stale,
-            quorum: standing.leader.is_some() && is_heard,
+            quorum: standing.leader.is_some() && !is_cut_off(&standing),
             contact_age: standing.last_contact.map(|silence| silence.as_secs()),
             rows,
             removed,

@@ -1,18 +1,24 @@
 //! Converts instances and their samples to what the table shows.
 
-use basalt_model::instance::{Engine, Instance, Intent, Kind, Phase, Placement};
+use basalt_model::instance::{Cause, Engine, Instance, Intent, Kind, Phase, Placement};
 use basalt_model::keys::instance as keys;
-use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId};
+use basalt_model::{InstanceId, NodeId, StateView, VolumeId};
 use basalt_port::{LiveState, clock};
 use basalt_service::render;
 use basalt_types::operation::Status;
+use basalt_types::protection::Protection;
 use basalt_types::watch::{Backup, Row, Usage};
 
 /// A guest can give itself any number of addresses.
 const MAX_ADDRESSES: usize = 16;
 
 /// Renders an instance. `addresses` is `None` if there is no sample of its guest.
-pub(super) fn row(view: &StateView, instance: &Instance, addresses: Option<&Vec<String>>) -> Row {
+pub(super) fn row(
+    view: &StateView,
+    instance: &Instance,
+    addresses: Option<&Vec<String>>,
+    protection: Protection,
+) -> Row {
     let spec = &instance.spec;
     let value = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
     let status = render::status(view, instance);
@@ -38,10 +44,36 @@ pub(super) fn row(view: &StateView, instance: &Instance, addresses: Option<&Vec<
         image: value(&keys::IMAGE.with("description")).into(),
         snapshots: view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).count(),
         standbys: view.standbys_of(instance.id).filter_map(|node| member(view, node)).collect(),
+        wanted_standbys: keys::REPLICATION_TARGETS.read(view.config_value(
+            &instance.project,
+            spec,
+            keys::REPLICATION_TARGETS.name(),
+        )),
         failover: view.wants_failover(instance),
         backup: backup(view, instance),
+        protection,
+        taken_over_from: taken_over_from(view, instance).unwrap_or_default(),
         error: error(view, instance),
     }
+}
+
+/// Corrects a row for a member without a quorum, which knows the state of its own guests only.
+pub(super) fn without_quorum(row: Row, instance: &Instance, me: NodeId) -> Row {
+    let Some((owner, _)) = instance.placement.owner() else { return row };
+    if owner == me {
+        if instance.runs() || !instance.is_to_run() {
+            return row;
+        }
+        let error = "it stays stopped while its member has no contact with a majority, as another one may take over";
+        return Row { activity: String::new(), error: error.into(), ..row };
+    }
+    let error = "this member has no contact with a majority, and cannot tell the state of other members' guests";
+    Row { status: "Unknown".into(), activity: String::new(), error: error.into(), ..row }
+}
+
+fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
+    let placed = instance.pending.placed.as_ref().filter(|placed| placed.cause == Cause::Failover)?;
+    member(view, placed.from?)
 }
 
 fn member(view: &StateView, node: NodeId) -> Option<String> {
@@ -79,7 +111,7 @@ fn backup(view: &StateView, instance: &Instance) -> Option<Backup> {
     let plain = Backup { target: target.to_string(), ..Backup::default() };
     let Some(series) = view.series.get(&(VolumeId::from(instance.id), target)) else { return Some(plain) };
     Some(Backup {
-        last_success: (series.newest != Timestamp::NEVER).then(|| clock::text(series.newest)),
+        last_success: series.last_good().map(clock::text),
         error: series.last.as_ref().and_then(|run| run.failed.clone()).unwrap_or_default(),
         last_trial: series.trial.as_ref().map(|trial| clock::text(trial.at)),
         trial_error: series.trial.as_ref().and_then(|trial| trial.failed.clone()).unwrap_or_default(),

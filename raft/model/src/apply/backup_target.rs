@@ -6,7 +6,7 @@ use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
 use crate::change::{Change, Held};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::snapshot::Stage;
 use crate::{
     BackupName, BackupTargetName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VolumeId,
@@ -28,6 +28,13 @@ impl Change for BackupTargetCommand {
                 end(state, &(*volume, backup_target.clone()), run);
                 Ok(())
             }
+            BackupTargetCommand::Checked { backup_target, volume, contents } => {
+                // The volume may have been deleted meanwhile.
+                if let Some(series) = state.series.get_mut(&(*volume, backup_target.clone())) {
+                    series.contents = *contents;
+                }
+                Ok(())
+            }
             BackupTargetCommand::Verified { backup_target, verified, series } => {
                 let found =
                     state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(WHAT, backup_target))?;
@@ -47,6 +54,9 @@ impl Change for BackupTargetCommand {
     }
 
     fn feature_level(&self) -> u32 {
+        if matches!(self, BackupTargetCommand::Checked { .. }) {
+            return LEVEL_11;
+        }
         if matches!(self, BackupTargetCommand::Verified { series: Some(_), .. }) { LEVEL_10 } else { LEVEL_9 }
     }
 

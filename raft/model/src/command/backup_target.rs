@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup_target::{BackupTarget, Verified};
+use crate::backup_target::{BackupTarget, Contents, Verified};
 use crate::generation::Expect;
 use crate::{BackupTargetName, SnapshotId, Timestamp, VolumeId};
 
-/// Backup targets. All of level 9.
+/// Backup targets. Of level 9, unless they say otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupTargetCommand {
     Put {
@@ -42,5 +42,13 @@ pub enum BackupTargetCommand {
         /// Level 10: the id of the backup's series.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
+    },
+    /// Level 11: the volume's owner has read its series in the target. Without `contents`, the series has changed there, and
+    /// the owner reads it again.
+    Checked {
+        #[serde(rename = "vault")]
+        backup_target: BackupTargetName,
+        volume: VolumeId,
+        contents: Option<Contents>,
     },
 }

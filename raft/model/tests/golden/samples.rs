@@ -99,6 +99,8 @@ pub(super) fn samples() -> Vec<Command> {
         r#"{"Cluster":{"SetApiCertificate":{"certificate":"c","key":"k"}}}"#.into(),
         r#"{"Cluster":{"SetWebCertificate":{"certificate":"c","key":"k","order":"o"}}}"#.into(),
         r#"{"Cluster":{"SetAcmeChallenge":{"certificate":"c","key":"k","order":"o"}}}"#.into(),
+        r#"{"Cluster":{"BeginCaRotation":{"certificate":"c","key":"k"}}}"#.into(),
+        format!(r#"{{"Cluster":{{"ReportCaRotation":{{"member":2,"progress":{{"stage":"Switched","fingerprint":"{HASH}","certificate":"c"}}}}}}}}"#),
         format!(r#"{{"Member":{{"Join":{{"token":"{ID}","secret_hash":"{HASH}","member":{member},"at":7}}}}}}"#),
         format!(r#"{{"Member":{{"Announce":{{"id":1,"announcement":{announcement}}}}}}}"#),
         format!(
@@ -375,6 +377,9 @@ pub(super) fn samples() -> Vec<Command> {
         ),
         format!(
             r#"{{"Vault":{{"Verified":{{"vault":"nas","verified":{{"at":7,"what":"c1","failed":null}},"series":"{ID}"}}}}}}"#
+        ),
+        format!(
+            r#"{{"Vault":{{"Checked":{{"vault":"nas","volume":"{ID}","contents":{{"newest":7,"last_good":5,"damaged":1}}}}}}}}"#
         ),
         format!(r#"{{"Instance":{{"CreateOn":{{"instance":{empty},"node":2}}}}}}"#),
         format!(r#"{{"Instance":{{"Recover":{{"instance":{empty},"snapshots":[]}}}}}}"#),

@@ -48,6 +48,8 @@ pub(super) fn label(command: &Command) -> (&'static str, &'static str) {
                 ClusterCommand::SetApiCertificate { .. } => "SetApiCertificate",
                 ClusterCommand::SetWebCertificate(_) => "SetWebCertificate",
                 ClusterCommand::SetAcmeChallenge(_) => "SetAcmeChallenge",
+                ClusterCommand::BeginCaRotation(_) => "BeginCaRotation",
+                ClusterCommand::ReportCaRotation { .. } => "ReportCaRotation",
             },
         ),
         C::Member(c) => (
@@ -247,6 +249,7 @@ pub(super) fn label(command: &Command) -> (&'static str, &'static str) {
                 BackupTargetCommand::Begin { .. } => "Begin",
                 BackupTargetCommand::End { .. } => "End",
                 BackupTargetCommand::Verified { .. } => "Verified",
+                BackupTargetCommand::Checked { .. } => "Checked",
             },
         ),
         C::Failover(c) => (
@@ -284,7 +287,7 @@ pub(super) const VARIANTS: [(&str, usize); 21] = [
     ("address_set", 3),
     ("backup", 3),
     ("zone", 4),
-    ("cluster", 6),
+    ("cluster", 8),
     ("failover", 5),
     ("login", 6),
     ("member", 13),
@@ -297,7 +300,7 @@ pub(super) const VARIANTS: [(&str, usize); 21] = [
     ("pending", 2),
     ("pool", 5),
     ("snapshot", 10),
-    ("vault", 5),
+    ("vault", 6),
     ("volume", 10),
     ("warning", 4),
 ];

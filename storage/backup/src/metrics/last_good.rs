@@ -1,10 +1,12 @@
 //! Reads from the targets when the last good backup of each volume was made. Only a target knows which are damaged.
+//! The result also goes into the state, from which all members derive their verdicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::backup_target::Series;
+use basalt_model::backup_target::{Contents, Series};
+use basalt_model::level::LEVEL_11;
 use basalt_model::{BackupTargetName, ClusterState, Timestamp, VolumeId};
 use basalt_runtime::{Shutdown, chain};
 use basalt_storage::Error;
@@ -23,14 +25,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// A volume, and its target.
 pub(super) type Key = (VolumeId, BackupTargetName);
-
-/// What a target has reported of a series.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct LastGood {
-    /// [`Series::newest`] at that time. A later backup supersedes this.
-    pub(super) newest: Timestamp,
-    pub(super) at: Option<Timestamp>,
-}
 
 /// Each series as it was when its target was asked, and when to ask again.
 type Asked = BTreeMap<Key, (Series, Instant)>;
@@ -72,8 +66,19 @@ impl BackupMetrics {
                 tracing::debug!(backup_target = %target, error = chain(&error), "cannot check for damaged backups");
                 BTreeSet::new()
             });
-            let until = |key: &Key| Instant::now() + if read.contains(&key.0) { PERIOD } else { RETRY };
-            asked.extend(all.into_iter().map(|(key, series)| (key.clone(), (series.clone(), until(key)))));
+            for (key, series) in all {
+                let found = if read.contains(&key.0) { self.last_good().get(key).copied() } else { None };
+                let mut seen = series.clone();
+                let mut pause = if found.is_some() { PERIOD } else { RETRY };
+                if found.is_some() && found != series.contents {
+                    if targets.record_contents(key, found).await {
+                        seen.contents = found;
+                    } else if view.feature_level >= LEVEL_11 {
+                        pause = RETRY;
+                    }
+                }
+                asked.insert(key.clone(), (seen, Instant::now() + pause));
+            }
             self.notify(&targets.cluster.view(), me);
         }
     }
@@ -83,8 +88,8 @@ impl BackupMetrics {
         let (stored, mut read) = (repository.series().await?, BTreeSet::new());
         for &(key, series) in all {
             match repository.last_good(series.id, &stored).await {
-                Ok(at) => {
-                    self.last_good().insert(key.clone(), LastGood { newest: series.newest, at });
+                Ok((last_good, damaged)) => {
+                    self.last_good().insert(key.clone(), Contents { newest: series.newest, last_good, damaged });
                     read.insert(key.0);
                 }
                 Err(error) => tracing::debug!(series = %series.id, error = chain(&error), "cannot read a series"),

@@ -72,11 +72,13 @@ impl Repository {
         Ok(())
     }
 
-    /// Returns when the newest backup was made that is not known to be damaged. `stored` are all [series](Self::series).
-    pub async fn last_good(&self, root: VolumeId, stored: &[VolumeId]) -> Result<Option<Timestamp>, Error> {
+    /// Returns when the newest backup was made that is not known to be damaged, and how many are. `stored` are all
+    /// [series](Self::series).
+    pub async fn last_good(&self, root: VolumeId, stored: &[VolumeId]) -> Result<(Option<Timestamp>, usize), Error> {
         let all = self.saved(root).await?;
         let damaged = self.damaged_groups(root, &all, stored).await?;
-        Ok(all.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at))
+        let last_good = all.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at);
+        Ok((last_good, all.iter().filter(|saved| damaged.contains(&saved.guid)).count()))
     }
 
     /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume in one of the `stored` series.

@@ -81,7 +81,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 async fn list(client: &Client, output: Output) -> Result<()> {
     let targets = client.list::<BackupTarget>().await?;
     output.list(&targets, || {
-        let mut table = Table::new(["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT"]);
+        // Scripts read CSV by position, so it keeps its six columns.
+        let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
+        let headings = ["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT", "STATUS"];
+        let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
         for target in &targets {
             let failing = target.runs.iter().filter(|run| !run.error.is_empty()).count().to_string();
             let verified = match &target.verified {
@@ -90,7 +93,15 @@ async fn list(client: &Client, output: Output) -> Result<()> {
                 None => String::new(),
             };
             let BackupTarget { name, driver, location, description, .. } = target;
-            table.row([name, driver, location, description, &failing, &verified]);
+            table.row([
+                name,
+                driver,
+                location,
+                description,
+                &failing,
+                &verified,
+                &target.verdict.summary.to_uppercase(),
+            ]);
         }
         table
     })

@@ -45,6 +45,8 @@ const USUAL: &[Usual] = &[
     ('d', "DESCRIPTION", |i| i.instance.description.clone()),
     ('e', "PROJECT", |i| i.instance.project.clone()),
     ('r', "COPY AGE", copy_age),
+    ('o', "FAILOVER", |i| i.protection.as_ref().map(|found| found.failover.summary.to_uppercase()).unwrap_or_default()),
+    ('B', "BACKUP", |i| i.protection.as_ref().map(|found| found.backup.summary.to_uppercase()).unwrap_or_default()),
 ];
 
 /// Parses `ns4` or `n,user.role:ROLE`.

@@ -8,13 +8,13 @@ import {
   duration,
   Meter,
   percent,
-  Status,
   setSearch,
   Table,
   type TableProps,
   Text,
   visible,
 } from "../../ui";
+import { VerdictStatus } from "../protection/VerdictStatus";
 import { InstanceStatus, instanceActions, instanceHref, kindOf, statusOf } from "./common";
 
 const BULK = [...powerActions, snapshotInstance, deleteInstance];
@@ -70,9 +70,10 @@ function memory({ usage }: InstanceRow): ReactNode {
 }
 
 /** What a failover would lose now. */
-function standby({ standbys, usage }: InstanceRow): ReactNode {
-  if (typeof usage?.standby_age === "number") return `${duration(usage.standby_age)} old`;
-  return standbys.length > 0 && <Status tone="warning">No copy yet</Status>;
+function standby({ protection, usage }: InstanceRow): ReactNode {
+  const age = usage?.standby_age;
+  if (protection.standby.level === "good" && typeof age === "number") return `${duration(age)} old`;
+  return protection.standby.level !== "off" && <VerdictStatus verdict={protection.standby} />;
 }
 
 const member = ({ location, moving_to }: InstanceRow) => (moving_to ? `${location} → ${moving_to}` : location);
@@ -134,7 +135,7 @@ export function InstanceTable({ rows, ...rest }: Props) {
   const projects = some((row) => row.project !== rows?.[0]?.project);
   const members = some((row) => row.location !== "none");
   const tagged = some((row) => row.tags.length > 0);
-  const standbys = some((row) => row.standbys.length > 0);
+  const standbys = some((row) => row.wanted_standbys > 0);
   const columns = useMemo(() => columnsFor(projects, members, tagged, standbys), [projects, members, tagged, standbys]);
   const bulk = useAccess().canAnywhere("power")
     ? (selected: InstanceRow[]) => <BulkActions actions={BULK} targets={selected} />

@@ -31,7 +31,7 @@ export function kindOf({ type, microvm }: { type: string; microvm?: boolean }) {
   return microvm ? { label: "MicroVM", icon: Zap } : { label: "VM", icon: Monitor };
 }
 
-const TONES: Record<string, Tone> = { Running: "good", Frozen: "info", Error: "bad" };
+const TONES: Record<string, Tone> = { Running: "good", Frozen: "info", Error: "bad", Unknown: "warning" };
 
 export function statusOf({ status, activity }: Pick<InstanceRow, "status" | "activity">): string {
   return capitalize(activity) || status;

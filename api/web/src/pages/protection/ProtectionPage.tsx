@@ -9,13 +9,24 @@ import {
 } from "../../actions/catalog/protection";
 import { type InstanceRow, useAccess, useInstances, useList } from "../../api";
 import { useProject } from "../../shell";
-import { type Column, duration, Empty, href, None, Page, Status, Table, Tabs, Time } from "../../ui";
+import { type Column, duration, Empty, href, Page, Status, Table, Tabs, Time } from "../../ui";
 import { instanceHref } from "../instances/common";
+import { VerdictStatus } from "./VerdictStatus";
 
-function loss({ standbys, usage }: InstanceRow) {
-  if (standbys.length === 0) return <None>No standby copy</None>;
+/** A fresh copy is no comfort if no member could start it. */
+function loss({ protection, usage }: InstanceRow) {
   const age = usage?.standby_age;
-  return typeof age === "number" ? `The last ${duration(age)}` : <Status tone="warning">No copy yet</Status>;
+  const isUsable = protection.failover.level === "good" || protection.standby.level === "warning";
+  return typeof age === "number" && isUsable && `The last ${duration(age)}`;
+}
+
+function verdictColumn(title: string, kind: keyof InstanceRow["protection"]): Column<InstanceRow> {
+  return {
+    title,
+    value: (row) => row.protection[kind].summary,
+    cell: (row) => <VerdictStatus verdict={row.protection[kind]} />,
+    width: 140,
+  };
 }
 
 /** The time of the last success, or the failure since then. */
@@ -27,22 +38,26 @@ const moment = (time: string | null | undefined) => (time ? Date.parse(time) : u
 
 const COLUMNS: Column<InstanceRow>[] = [
   { title: "Instance", id: "name", value: (row) => row.name, grow: 2 },
-  { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 6 },
-  { title: "A failover would lose", id: "loss", value: (row) => row.usage?.standby_age, cell: loss, width: 160 },
-  { title: "Copies on", value: (row) => row.standbys.join(", "), width: 100, grow: 1, optional: 5 },
+  { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 8 },
+  { ...verdictColumn("Failover", "failover"), optional: 1 },
+  { ...verdictColumn("Standby copy", "standby"), optional: 3 },
   {
-    title: "Failover",
-    value: (row) => (row.standbys.length > 0 ? (row.failover ? "Automatic" : "Manual") : ""),
-    width: 96,
-    optional: 3,
+    title: "A failover would lose",
+    id: "loss",
+    value: (row) => row.usage?.standby_age,
+    cell: loss,
+    width: 160,
+    optional: 4,
   },
-  { title: "Backup target", value: (row) => row.backup?.target, width: 120, optional: 4 },
+  { title: "Copies on", value: (row) => row.standbys.join(", "), width: 100, grow: 1, optional: 7 },
+  verdictColumn("Backup", "backup"),
+  { title: "Backup target", value: (row) => row.backup?.target, width: 120, optional: 6 },
   {
-    title: "Last backup",
+    title: "Last good backup",
     value: (row) => moment(row.backup?.last_success),
-    cell: ({ backup }) => backup && outcome(backup.last_success, backup.error),
-    grow: 1,
-    optional: 1,
+    cell: ({ backup }) => backup && <Time value={backup.last_success} />,
+    width: 130,
+    optional: 2,
   },
   {
     title: "Last trial restore",
@@ -50,7 +65,7 @@ const COLUMNS: Column<InstanceRow>[] = [
     cell: ({ backup }) => backup && outcome(backup.last_trial, backup.trial_error),
     width: 140,
     grow: 1,
-    optional: 2,
+    optional: 5,
   },
 ];
 
@@ -83,7 +98,6 @@ function Instances() {
 
 function Targets() {
   const targets = useList("/1.0/backup-targets", {});
-  const failures = ({ runs }: { runs: { error: string }[] }) => runs.filter(({ error }) => error).length;
   return (
     <Table
       fill
@@ -96,15 +110,7 @@ function Targets() {
       menu={(row) => <ActionMenu compact actions={[deleteBackupTarget]} target={row} />}
       columns={[
         { title: "Name", value: (row) => row.name, grow: 1 },
-        {
-          title: "Status",
-          cell: (row) =>
-            failures(row) ? (
-              <Status tone="bad">{`${failures(row)} failed`}</Status>
-            ) : (
-              <Status tone="good">No failures</Status>
-            ),
-        },
+        { title: "Status", cell: (row) => <VerdictStatus verdict={row.verdict} />, width: 170 },
         { title: "Kind", value: (row) => (row.driver === "dir" ? "Directory" : "S3 bucket"), optional: 3 },
         { title: "Used by", value: (row) => row.used_by.length, width: 80, align: "end", optional: 2 },
         {

@@ -47,6 +47,7 @@ function BackupFiles({ instance }: { instance: InstanceRow }) {
 
 export function Backups({ instance }: { instance: InstanceRow }) {
   const { backup } = instance;
+  const verdict = instance.protection.backup;
   const actions = (
     <>
       <ActionButton compact action={protectInstance} target={instance} />
@@ -55,9 +56,9 @@ export function Backups({ instance }: { instance: InstanceRow }) {
   );
   return (
     <>
-      {backup?.error && (
-        <Notice tone="bad" title="The last backup has failed">
-          {capitalize(backup.error)}
+      {(verdict.level === "bad" || verdict.level === "warning") && (
+        <Notice tone={verdict.level} title={verdict.summary}>
+          {capitalize(backup?.error || verdict.reason)}
         </Notice>
       )}
       <Panel flush title={backup ? `Scheduled backups in ${backup.target}` : "Scheduled backups"} actions={actions}>

@@ -21,6 +21,7 @@ import {
   Time,
 } from "../../../ui";
 import { History } from "../../history/History";
+import { VerdictStatus } from "../../protection/VerdictStatus";
 
 type Full = Schema<"InstanceFull">;
 type Props = { instance: InstanceRow; full: Full };
@@ -124,16 +125,9 @@ function Addresses({ full }: Props) {
   );
 }
 
-function lossOf({ standbys, usage }: InstanceRow): string {
-  if (standbys.length === 0) return "No standby copy: the instance is unavailable until its member returns";
-  const age = usage?.standby_age;
-  return typeof age === "number"
-    ? `A failover would lose the last ${duration(age)}`
-    : "The first standby copy is not complete yet";
-}
-
 function Placement({ instance, full: { placement } }: Props) {
-  const { location, standbys, failover, backup } = instance;
+  const { location, standbys, backup, protection, usage } = instance;
+  const age = usage?.standby_age;
   const member = useAccess().can("inspect") ? <Link to={href(["members", location])}>{location}</Link> : location;
   const why = placement && [placement.message, placement.reason].filter(Boolean).join(": ");
   return (
@@ -142,12 +136,12 @@ function Placement({ instance, full: { placement } }: Props) {
         items={[
           location !== "none" && ["Member", member],
           location !== "none" && why && ["Why here", why],
-          standbys.length > 0 && [
-            "Standby copies",
-            `On ${standbys.join(", ")}; failover is ${failover ? "automatic" : "manual"}`,
-          ],
-          ["If the member fails", lossOf(instance)],
-          ["Last backup", backup ? <Time key="backup" value={backup.last_success} /> : "No backup target is set"],
+          ["Failover", <VerdictStatus key="failover" explained verdict={protection.failover} />],
+          ["Standby copy", <VerdictStatus key="standby" explained verdict={protection.standby} />],
+          standbys.length > 0 && ["Copies on", standbys.join(", ")],
+          typeof age === "number" && ["Age of the copy", duration(age)],
+          ["Backup", <VerdictStatus key="backup" explained verdict={protection.backup} />],
+          backup && ["Last good backup", <Time key="time" value={backup.last_success} />],
         ]}
       />
     </Panel>

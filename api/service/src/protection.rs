@@ -1,0 +1,89 @@
+//! Decides whether instances could fail over, and whether their standby copies and backups are good. The API, the live table
+//! and the metrics all show these verdicts; clients do not derive their own.
+//!
+//! Tenants read them too, so a reason never quotes the error of a backup, which may name the provider's servers. Nor does it
+//! contain an age: the verdict of an instance changes only when its state does.
+
+pub mod backup;
+mod failover;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_model::instance::Instance;
+use basalt_model::port::Standing;
+use basalt_model::warning::{Kind, Status};
+use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
+use basalt_scheduler::backup_due::DueTimes;
+use basalt_types::protection::{Level, Protection, Verdict};
+
+/// Silence after which the last known leader no longer counts. An election takes less.
+const LEADER_LOST: Duration = Duration::from_secs(5);
+
+/// The members that have reported a standby copy of each instance, with its age in seconds.
+pub type Copies = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
+
+/// Whether this member has had no leader for so long that its state says nothing about the other members.
+pub fn is_cut_off(standing: &Standing) -> bool {
+    standing.stale && standing.last_contact.is_none_or(|silence| silence >= LEADER_LOST)
+}
+
+/// Returns the age of the newest standby copy of an instance, in seconds.
+pub fn standby_age(copies: &Copies, id: InstanceId) -> Option<u64> {
+    copies.get(&id)?.iter().map(|(_, age)| *age).min()
+}
+
+/// Assesses any number of instances at one moment.
+#[derive(Debug)]
+pub struct Assessor<'a> {
+    view: &'a ClusterState,
+    standing: &'a Standing,
+    /// `None` if the members have not been asked.
+    copies: Option<&'a Copies>,
+    due_times: DueTimes,
+    /// Instances for which the other members lack the memory.
+    without_memory: BTreeSet<InstanceId>,
+}
+
+impl<'a> Assessor<'a> {
+    pub fn new(view: &'a ClusterState, standing: &'a Standing, copies: Option<&'a Copies>, now: Timestamp) -> Self {
+        // Finding these instances reads all of them, and the leader has warned if there are any.
+        let mut warnings = view.warnings.values();
+        let is_short = warnings.any(|one| one.cause.kind == Kind::FailoverMemory && one.status != Status::Resolved);
+        let shortages = if is_short { basalt_scheduler::shortages(view) } else { BTreeMap::new() };
+        let without_memory = shortages.into_values().flatten().collect();
+        Assessor { view, standing, copies, due_times: DueTimes::new(now), without_memory }
+    }
+
+    /// Returns the verdicts on an instance.
+    pub fn assess(&mut self, instance: &Instance) -> Protection {
+        let protection = Protection {
+            failover: failover::of_failover(self, instance),
+            standby: failover::of_copies(self, instance),
+            backup: backup::of_volume(self.view, instance.id.into(), &mut self.due_times),
+        };
+        if !is_cut_off(self.standing) {
+            return protection;
+        }
+        Protection {
+            failover: without_quorum(protection.failover),
+            standby: without_quorum(protection.standby),
+            backup: without_quorum(protection.backup),
+        }
+    }
+}
+
+/// A state that may be old can show that something is wrong, but not that it is good.
+fn without_quorum(verdict: Verdict) -> Verdict {
+    if verdict.level != Level::Good {
+        return verdict;
+    }
+    self::verdict(Level::Unknown, "Unknown", "this member has no contact with a majority: see `basalt doctor`")
+}
+
+fn verdict(level: Level, summary: &str, reason: impl Into<String>) -> Verdict {
+    Verdict { level, summary: summary.to_owned(), reason: reason.into() }
+}
+
+#[cfg(test)]
+mod tests;

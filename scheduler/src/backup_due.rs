@@ -1,0 +1,59 @@
+//! Which scheduled backups are overdue.
+
+use std::collections::BTreeMap;
+
+use basalt_model::backup_target::{BackupTarget, Series};
+use basalt_model::keys::instance::BACKUPS_SCHEDULE;
+use basalt_model::schedule::Schedule;
+use basalt_model::{BackupTargetName, Timestamp};
+
+use crate::calendar;
+use crate::snapshot_schedule::MINUTE;
+
+/// Minutes that a backup may take to begin.
+const GRACE: u64 = 60;
+/// Minutes that cover a monthly schedule.
+pub const MONTH: u64 = 32 * 24 * 60;
+
+/// The times at which backups were last due. Many volumes share few schedules, so each is evaluated once.
+#[derive(Debug)]
+pub struct DueTimes {
+    now: Timestamp,
+    /// By the target and the volume's own schedule.
+    known: BTreeMap<(BackupTargetName, Option<String>), Option<Timestamp>>,
+}
+
+impl DueTimes {
+    pub fn new(now: Timestamp) -> Self {
+        DueTimes { now, known: BTreeMap::new() }
+    }
+
+    /// Whether a backup of a volume should have begun since its last one, or since its creation. `own_schedule` is the
+    /// value of its key `backups.schedule`.
+    pub fn is_overdue(
+        &mut self,
+        target: &BackupTarget,
+        own_schedule: Option<&str>,
+        series: Option<&Series>,
+        created_at: Timestamp,
+    ) -> bool {
+        if series.is_some_and(|series| series.current.is_some()) {
+            return false;
+        }
+        let now = self.now;
+        let key = (target.name.clone(), own_schedule.map(str::to_owned));
+        let due = self.known.entry(key).or_insert_with(|| {
+            let schedule = BACKUPS_SCHEDULE.read(own_schedule).unwrap_or_else(|| target.schedule());
+            last_due(&schedule, now)
+        });
+        let since = series.and_then(|series| series.last.as_ref()).map_or(created_at, |run| run.at);
+        due.is_some_and(|due| due > since)
+    }
+}
+
+/// Returns the last time of a schedule at which a backup should have begun by now.
+fn last_due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
+    let last = (now.0 / MINUTE).saturating_sub(GRACE);
+    let mut times = (last.saturating_sub(MONTH)..=last).rev().map(|minute| Timestamp(minute * MINUTE));
+    times.find(|at| schedule.names(calendar::minute(*at)))
+}
