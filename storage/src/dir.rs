@@ -22,11 +22,13 @@
 //! restore or replace a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
 
 mod build;
+mod draft;
 mod images;
 mod layers;
 mod limits;
 mod place;
 mod project;
+mod rename;
 mod snapshots;
 mod stamp;
 mod store;
@@ -46,6 +48,7 @@ use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName, keys};
 use basalt_runtime::{CommandRunner, spawn_blocking};
 
+use self::draft::RegularDrafts;
 use self::layers::ChainLocks;
 use self::temp::UnusedDirectories;
 use crate::memory::Memory;
@@ -285,11 +288,13 @@ struct Inner {
     base: PathBuf,
     idmap_mounts: bool,
     is_on_state_disk: bool,
+    device: Option<u64>,
     runner: Arc<dyn CommandRunner>,
     engine: Option<Arc<dyn Engine>>,
     chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.
     temps: AtomicU64,
     unused: UnusedDirectories,
+    regular_drafts: RegularDrafts,
     abilities: Abilities,
 }

@@ -19,8 +19,8 @@ use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
 use crate::volume::raised_size;
 use crate::{
-    Accounting, Attached, Build, Built, Content, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point, Progress,
-    Selection, Space, TreeView,
+    Accounting, Attached, Build, Built, Content, Draft, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point,
+    Progress, Recurrence, Selection, Space, TreeView,
 };
 
 /// An open pool. Clones are the same pool.
@@ -50,6 +50,18 @@ impl Store {
         let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
         // A link may lead to shared storage that hangs.
         disk.symlink_metadata().is_ok_and(|found| found.is_dir())
+    }
+
+    /// The smallest size that [`Volumes::resize`] accepts for a volume. `None` if it is missing, or cannot be limited.
+    pub async fn least_size(&self, id: VolumeId, accounting: Accounting) -> Result<Option<u64>, Error> {
+        Ok(match self.volumes.open(id).await? {
+            // Sizes are rounded up.
+            Some(Attached::Device { size, .. }) => Some(size.saturating_sub(crate::disk::BLOCK - 1)),
+            Some(Attached::Directory(_)) if self.volumes.limits_files() => {
+                Some(self.volumes.limited_bytes(id, accounting).await?)
+            }
+            Some(Attached::Directory(_)) | None => None,
+        })
     }
 
     /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.
@@ -111,8 +123,18 @@ pub trait Volumes: Send + Sync + Debug {
     /// except on ZFS, those shared with its image. May walk the tree: seconds, not microseconds.
     async fn usage(&self, id: VolumeId) -> Result<u64, Error>;
 
+    /// Bytes that count towards the limit of a volume's files, including those that were written just now.
+    async fn limited_bytes(&self, id: VolumeId, _accounting: Accounting) -> Result<u64, Error> {
+        self.usage(id).await
+    }
+
     /// Size and use of the whole pool. The agent calls this every few seconds, and drivers do their periodic work in it.
     async fn space(&self) -> Result<Space, Error>;
+
+    /// The device number of the file system whose space the pool reports, if other pools can be on that too.
+    fn device(&self) -> Option<u64> {
+        None
+    }
 
     /// The pool's directory, if it is in the file system of the state directory. Uploads and saved memory leave the
     /// [reserve](crate::image::reserve) there.
@@ -133,6 +155,17 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Takes a snapshot of a complete volume. Idempotent: a complete snapshot is left as it is, an incomplete one is
     /// taken again.
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error>;
+
+    /// Copies the files of a complete volume while guests write to them. `None` for a disk, and where a snapshot is not
+    /// taken file by file. `progress` counts the bytes of the files.
+    async fn draft(
+        &self,
+        _id: VolumeId,
+        _recurrence: Recurrence,
+        _progress: &Progress,
+    ) -> Result<Option<Box<dyn Draft>>, Error> {
+        Ok(None)
+    }
 
     /// Complete snapshots of the volume, oldest first. None for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
@@ -218,6 +251,17 @@ pub trait Streams: Send + Sync + Debug {
         to: &NewVolume,
         progress: &Progress,
     ) -> Result<Attached, Error>;
+
+    /// Like a [copy](Self::copy) of the present content and these snapshots, for a caller that destroys `from` next. Files
+    /// are not read, so this works whatever they are. `from` may be gone afterwards.
+    async fn rename(
+        &self,
+        from: VolumeId,
+        snapshots: Vec<(SnapshotId, SnapshotId)>,
+        to: &NewVolume,
+    ) -> Result<(), Error> {
+        self.copy(from, &Selection { point: Point::Now, snapshots }, to, &Progress::new()).await.map(drop)
+    }
 
     /// Begins to build the volume state by state.
     ///

@@ -37,7 +37,7 @@ pub fn conclude(
     now: Timestamp,
 ) -> Checkup {
     let mut checkup = Checkup::default();
-    members::merge(answers, &mut checkup);
+    members::merge(state, answers, &mut checkup);
     if state.initialised() {
         members::compare(state, answers, &mut checkup);
         checkup.add("quorum", members::quorum(state, standing, answers));

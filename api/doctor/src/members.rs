@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_model::instance::{Cause, Instance};
 use basalt_model::port::Standing;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_types::diagnosis::Finding;
@@ -10,6 +11,8 @@ use basalt_types::doctor::{Checkup, ERROR, Examined, NOTE, WARNING};
 /// Differences between clocks, in microseconds, from which they are reported. The second is a step of one-time codes.
 const SKEW: u64 = 1_000_000;
 const HARMFUL_SKEW: u64 = 30_000_000;
+/// Most instances that one finding names.
+const NAMED: usize = 5;
 
 /// What a member has answered when it was asked to check its host.
 #[derive(Debug, Clone)]
@@ -24,7 +27,7 @@ pub enum Answer {
 pub type Answers = BTreeMap<String, Answer>;
 
 /// Adds what the members have found on their hosts.
-pub(crate) fn merge(answers: &Answers, all: &mut Checkup) {
+pub(crate) fn merge(state: &ClusterState, answers: &Answers, all: &mut Checkup) {
     for (name, answer) in answers {
         match answer {
             Answer::Checked { checkup, .. } => {
@@ -33,13 +36,44 @@ pub(crate) fn merge(answers: &Answers, all: &mut Checkup) {
                 all.hosts.extend(checkup.hosts.values().next().map(|host| (name.clone(), host.clone())));
             }
             Answer::Missing(why) => {
-                let what = format!("the member does not answer: {why}");
-                let remedy = "on its host, run `systemctl status basaltd` and `basaltd --doctor`; if the agent runs, \
-                              open its cluster port: see firewall.md";
+                let member = state.members.values().find(|member| member.name.as_str() == name);
+                let guests = member.map(|member| fate_of_guests(state, member.id)).unwrap_or_default();
+                let what = format!("the member does not answer: {why}{guests}");
+                let remedy = if member.is_some_and(|member| state.is_fenced(member.id)) {
+                    "it is fenced: start its host again, or remove it with `basalt cluster remove --force`"
+                } else {
+                    "on its host, run `systemctl status basaltd` and `basaltd --doctor`; if the agent runs, open its \
+                     cluster port: see firewall.md"
+                };
                 all.findings.push(Finding::new(ERROR, "members", what, remedy).at(name));
             }
         }
     }
+}
+
+/// Says which instances of a silent member were taken over, and which are still on it.
+fn fate_of_guests(state: &ClusterState, node: NodeId) -> String {
+    let was_taken_over = |instance: &&Instance| {
+        instance
+            .pending
+            .placed
+            .as_ref()
+            .is_some_and(|placed| placed.cause == Cause::Failover && placed.from == Some(node))
+    };
+    let taken_over = names(state.instances.values().filter(was_taken_over));
+    let left = names(state.living_on(node).filter(|instance| instance.is_to_run()));
+    let taken_over = taken_over.map(|names| format!("; other members have taken over {names}"));
+    let left = left.map(|names| format!("; still on it, and possibly down: {names}"));
+    taken_over.into_iter().chain(left).collect()
+}
+
+fn names<'a>(instances: impl Iterator<Item = &'a Instance>) -> Option<String> {
+    let mut all: Vec<&str> = instances.map(|instance| instance.name.as_str()).collect();
+    all.sort_unstable();
+    let others = all.len().saturating_sub(NAMED);
+    all.truncate(NAMED);
+    let rest = if others > 0 { format!(" and {others} more") } else { String::new() };
+    (!all.is_empty()).then(|| all.join(", ") + &rest)
 }
 
 /// Adds the differences between members.

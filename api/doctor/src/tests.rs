@@ -1,6 +1,8 @@
 use basalt_model::backup_target::{Run, Series};
 use basalt_model::command::{ClusterCommand, Command};
+use basalt_model::instance::{self, Placed};
 use basalt_model::keys::OBJECTS;
+use basalt_model::member::Health;
 use basalt_model::pool::PoolStatus;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{CustomVolume, Stage};
@@ -108,6 +110,20 @@ fn silent_members_are_reported_once_and_may_end_the_quorum() {
     bed.expect(&["error [members] (node2)", "error [members] (node3)", "error [quorum]: 2 of 3 voters"]);
     bed.answers.retain(|name, _| name == "node3");
     assert!(conclude(&bed.state, &bed.standing, &bed.answers, Some("node3"), NOW).passed.is_empty());
+}
+
+#[test]
+fn a_lost_member_is_one_finding_that_says_what_has_failed_over() {
+    let mut bed = Bed::new();
+    bed.answers.insert("node3".into(), Answer::Missing("refused".into()));
+    bed.state.members.get_mut(&NodeId(3)).unwrap().health = Health::Offline { since: NOW };
+    let mut web = testing::instance("web");
+    let placed = Placed { cause: instance::Cause::Failover, from: Some(NodeId(3)), why: String::new() };
+    web.pending.placed = Some(Box::new(placed));
+    bed.state.instances.insert(web.id, web);
+    bed.expect(&["error [members] (node3): the member does not answer: refused; other members have taken over web"]);
+    bed.state.failover.fenced.insert(NodeId(3), NOW);
+    assert!(bed.checkup().findings[0].text(usize::MAX).contains("it is fenced"));
 }
 
 #[test]

@@ -20,6 +20,7 @@ const CHECKS: &[(&str, &[Kind], &str)] = &[
     ("pools", &[Kind::UnknownVolumes], "run `basalt recover`"),
     ("backups", &[Kind::BackupFailure], "remove the cause, then run `basalt backup run TARGET NAME`"),
     ("backups", &[Kind::BackupUnusable], "remove the cause, then run `basalt backup verify TARGET NAME`"),
+    ("certificates", &[Kind::ExposedKey], "replace the key: see security.md"),
     ("certificates", &[Kind::WebCertificate], "see web-address.md"),
 ];
 
@@ -35,7 +36,7 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
     all.extend(recorded.map(|warning| (&warning.cause, (&warning.message, warning.status))));
     let finding = |(cause, (message, status)): (&Cause, (&String, Status))| {
         let member = cause.node.and_then(|node| state.members.get(&node)).map_or("", |member| member.name.as_str());
-        if is_covered(cause, message, answers.get(member)) {
+        if is_covered(cause, message, answers.get(member)) || follows_from_a_lost_member(state, cause) {
             return None;
         }
         let severity = match (status, cause.kind.severity()) {
@@ -51,6 +52,15 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
         Some(Finding::new(severity, check, what, remedy).at(member))
     };
     all.into_iter().filter_map(finding).collect()
+}
+
+/// Whether a warning only repeats that a member is offline.
+fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
+    if matches!(cause.kind, Kind::LowVoters | Kind::ImageReplicas) {
+        return state.members.keys().any(|node| !state.online(*node));
+    }
+    let is_of_lost = cause.node.is_some_and(|node| state.members.contains_key(&node) && !state.online(node));
+    is_of_lost && cause.kind == Kind::StandbyCopy
 }
 
 /// Whether the answer of the member that a warning is about already reports the problem, or shows that it is gone.

@@ -32,6 +32,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+use basalt_model::ca_rotation::Authority;
 use basalt_model::instance::ScreenProtocol;
 use basalt_model::{Fingerprint, InstanceId, Mac, MemberName, NetworkKey, NetworkName, NodeId, Timestamp, Version};
 use basalt_types::acl::LogEntry;
@@ -248,6 +249,10 @@ pub trait Telemetry: Send + Sync {
     async fn traffic(&self) -> Traffic;
     /// Returns free and total bytes of this member's share of each pool.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;
+    /// Returns the device number of each pool that is a directory. Pools with the same one report the same space.
+    fn pool_disks(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
     /// Returns the load of a member, if known. Every member knows its own load; the leader knows all.
     fn load(&self, node: NodeId) -> Option<basalt_model::port::Load>;
     /// Returns the counters of this member's host.
@@ -318,6 +323,8 @@ pub trait Membership: Send + Sync {
     async fn join(&self, ticket: JoinTicket, wanted: Bootstrap) -> Result<(), PortError>;
     /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are forgotten.
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError>;
+    /// Makes a CA that can replace the cluster's.
+    fn new_authority(&self) -> Result<Authority, PortError>;
     /// Returns facts about this host.
     fn host(&self) -> HostFacts;
 }

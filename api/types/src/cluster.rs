@@ -77,8 +77,11 @@ pub struct Member {
     pub url: String,
     /// Whether the member votes.
     pub database: bool,
-    /// `Online`, `Offline` or `Evacuated`.
+    /// `Online`, `Offline` or `Evacuated`; `Unknown` if the member that answers has no quorum.
     pub status: String,
+    /// Whether an administrator has declared that its host is off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
     pub message: String,
     pub architecture: String,
     pub roles: Vec<String>,
@@ -127,12 +130,15 @@ pub struct SysInfo {
 }
 
 /// Space of a pool on a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct PoolState {
     pub space: Usage,
     pub inodes: Usage,
+    /// The same for all pools and members that report the same space, such as two `dir` pools on one file system.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub disk: String,
 }
 
 /// `POST …/state` of a member.
@@ -144,6 +150,16 @@ pub struct MemberStatePost {
     pub action: String,
     /// `auto`, `migrate`, `stop` or `force-stop`; empty to follow `cluster.evacuate` of each instance.
     pub mode: String,
+}
+
+/// `POST /1.0/cluster/rebalance`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RebalancePost {
+    /// Makes exactly these moves, as `GET` has returned them. Without this field, they are chosen now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Vec<super::migration::Plan>>,
 }
 
 /// A group of members, and the body of `POST`.

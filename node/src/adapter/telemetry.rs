@@ -78,6 +78,11 @@ impl Telemetry for NodeTelemetry {
         all
     }
 
+    fn pool_disks(&self) -> BTreeMap<String, u64> {
+        let open = self.standbys.pools.open().into_iter();
+        open.filter_map(|(name, store)| Some((name.to_string(), store.volumes.device()?))).collect()
+    }
+
     fn load(&self, node: NodeId) -> Option<Load> {
         self.heartbeats.load(node)
     }

@@ -33,11 +33,13 @@ impl DirStore {
             base: base.path.clone(),
             idmap_mounts,
             is_on_state_disk,
+            device: device(&base.path).ok(),
             runner,
             engine,
             chain_locks,
             temps,
             unused,
+            regular_drafts: Default::default(),
             abilities,
         };
         for left in inner.names("tmp")? {
@@ -45,7 +47,11 @@ impl DirStore {
         }
         inner.skip_leftovers()?;
         inner.recover_exchanges()?;
-        inner.sweep_snapshots(None)?;
+        match inner.finish_renames() {
+            Ok(()) => inner.sweep_snapshots(None)?,
+            // The snapshots of that volume look like leftovers.
+            Err(error) => tracing::warn!(pool = %inner.pool, %error, "cannot complete the rename of a volume"),
+        }
         let lock = stamp::lock(&base.lock()).ok().map(Arc::new);
         Ok(DirStore { inner: Arc::new(inner), _lock: lock })
     }
@@ -130,14 +136,28 @@ impl Volumes for DirStore {
         .await
     }
 
+    async fn limited_bytes(&self, id: VolumeId, _: Accounting) -> Result<u64, Error> {
+        self.blocking("measure volume", move |inner| {
+            inner.require(id)?;
+            filesystem::sync(&inner.volume(id)).map_err(|error| inner.failed("measure volume", error))?;
+            inner.referenced(id)
+        })
+        .await
+    }
+
     async fn space(&self) -> Result<Space, Error> {
         self.blocking("measure pool", |inner| {
+            inner.regular_drafts.expire();
             inner.remove_unused();
             let space = inner.abilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))?;
             inner.adjust_limits();
             Ok(space)
         })
         .await
+    }
+
+    fn device(&self) -> Option<u64> {
+        self.inner.device
     }
 
     fn on_state_disk(&self) -> Option<&Path> {
@@ -231,6 +251,9 @@ impl Inner {
     /// Removes a volume, complete or not. Its snapshots go first: the call is repeated as long as the volume exists. They may
     /// also be there without it, if they were put into place and the volume could not be.
     pub(super) fn remove(&self, id: VolumeId) -> Result<(), Error> {
+        self.finish_rename(id)?;
+        self.regular_drafts.forget(id);
+        self.remove_unused();
         for name in self.names("snapshots")?.into_iter().filter(|name| owner(name) == Some(id)) {
             self.discard(&self.base.join("snapshots").join(name), "remove snapshots")?;
         }

@@ -8,7 +8,7 @@ use basalt_model::identity::{Grant, Token};
 use basalt_model::member::{Duty, EVERYBODY, Group, Health, Member, Role};
 use basalt_model::port::Standing;
 use basalt_model::warning::{Status, Warning};
-use basalt_model::{ClusterState, Command, GroupName, MemberName, TokenId, keys};
+use basalt_model::{ClusterState, Command, GroupName, MemberName, PoolName, TokenId, keys};
 use basalt_port::clock;
 use basalt_port::secret::random_secret;
 use basalt_types::cluster as wire;
@@ -104,6 +104,7 @@ fn show(call: &Call, member: &Member) -> wire::Member {
         url: format!("https://{}", member.announced.api_address),
         database: roles.iter().any(|r| r == "database"),
         status: status.into(),
+        fenced: call.view.is_fenced(member.id),
         message,
         architecture: member.announced.architecture.clone(),
         roles,
@@ -248,6 +249,15 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         call.view.check_forced_removal(member.id)?;
     }
     call.ports.membership.remove(member.id, force).await?;
+    let left = call.latest();
+    for instance in call.view.concerning(member.id).filter(|instance| !left.instances.contains_key(&instance.id)) {
+        call.trace_instance("deleted-with-member", instance);
+    }
+    for volume in call.view.volumes.values() {
+        if volume.owner == member.id && !left.volumes.contains_key(&volume.id) {
+            call.trace_volume("deleted-with-member", volume);
+        }
+    }
     call.happened("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
     outcome::done()
 }
@@ -260,9 +270,16 @@ pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
     }
     let telemetry = &call.ports.telemetry;
     let load = telemetry.load(member.id).unwrap_or_default();
+    let disks = telemetry.pool_disks();
     let pools = telemetry.pool_space().into_iter().map(|(name, (free, total))| {
         let space = Usage { used: total.saturating_sub(free), total };
-        (name, wire::PoolState { space, inodes: Usage::default() })
+        let is_shared = PoolName::new(name.as_str()).is_ok_and(|pool| call.view.is_shared_pool(&pool));
+        let disk = match disks.get(&name) {
+            _ if is_shared => format!("pool {name}"),
+            Some(device) => format!("device {device} of {}", member.name),
+            None => format!("pool {name} of {}", member.name),
+        };
+        (name, wire::PoolState { space, inodes: Usage::default(), disk })
     });
     outcome::shown(wire::MemberState {
         sysinfo: wire::SysInfo {

@@ -76,9 +76,13 @@ impl Recorder {
             })
             .collect();
         let mut in_pools = None;
+        let disks = telemetry.pool_disks();
+        let mut counted = std::collections::BTreeSet::new();
         for (name, (free, total)) in telemetry.pool_space() {
             let used = total.saturating_sub(free);
-            *in_pools.get_or_insert(0) += used;
+            if disks.get(&name).is_none_or(|disk| counted.insert(*disk)) {
+                *in_pools.get_or_insert(0) += used;
+            }
             samples.extend(PoolName::new(name).ok().map(|name| (Object::Pool(name), point(None, None, Some(used)))));
         }
         let counters = telemetry.host_counters();

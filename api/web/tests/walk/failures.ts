@@ -14,6 +14,9 @@ step("recovers from the loss of the leader, and disables changes without a quoru
   const { page } = user;
   user.expected = /status of 50\d|WebSocket connection|net::ERR_|404.*\/operations\//;
   await user.visit("/instances");
+  const navigation = page.getByRole("navigation", { name: "Main" });
+  const overview = navigation.getByRole("link", { name: "Overview" });
+  const instances = navigation.getByRole("link", { name: "Instances" });
   const describe = async (text: string) => {
     await eventually(() => basaltOn(own, "config", "set", "vm1", `user.tags=${text}`));
     await page.getByRole("row", { name: /vm1/ }).getByText(text).waitFor();
@@ -28,6 +31,11 @@ step("recovers from the loss of the leader, and disables changes without a quoru
   assert.equal(await user.button("Create instance").getAttribute("aria-disabled"), "true");
   await page.getByRole("row", { name: /web1/ }).waitFor();
   await user.audit("no quorum");
+  await overview.click();
+  await page.getByText(`No answer from ${[leader.name, other.name].sort().join(", ")}.`).waitFor();
+  await page.getByText("1 online").waitFor();
+  assert.equal(await page.getByText("Nothing needs attention").count(), 0);
+  await instances.click();
 
   await ask("kill", own);
   await page.locator(".banner", { hasText: "cannot be reached" }).waitFor();

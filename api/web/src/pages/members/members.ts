@@ -1,11 +1,13 @@
 import { useQueries } from "@tanstack/react-query";
-import { type InstanceRow, request, type Schema, send, useInstances, useList } from "../../api";
+import { type InstanceRow, request, type Schema, send, useConnection, useInstances, useList } from "../../api";
 import { parseBytes } from "../../ui";
 
 export type MemberRow = Schema<"Member"> & {
   name: string;
   /** Unknown while the member does not answer. */
   state: Schema<"MemberState"> | undefined;
+  /** The last request for its state has failed. */
+  silent: boolean;
   instances: InstanceRow[];
 };
 
@@ -17,11 +19,13 @@ const VM_MEMORY = 1 << 30;
 export function useMembers(enabled = true) {
   const query = useList("/1.0/cluster/members", {}, { enabled, every: EVERY });
   const instances = useInstances() ?? [];
+  const hasQuorum = useConnection().state !== "no-quorum";
   const states = useQueries({
     queries: (query.data ?? []).map(({ server_name: name, status }) => {
       const state = request("get", "/1.0/cluster/members/{name}/state", { name });
       return {
-        queryKey: [state.url, "load"],
+        // An answer from before the loss of the quorum says nothing about the member now.
+        queryKey: [state.url, "load", hasQuorum],
         queryFn: () => send(state),
         enabled: status !== "Offline",
         refetchInterval: EVERY,
@@ -29,16 +33,26 @@ export function useMembers(enabled = true) {
       };
     }),
   });
-  const data = query.data?.map(
-    (member, index): MemberRow => ({
+  const data = query.data?.map((member, index): MemberRow => {
+    const answer = states[index];
+    const silent = member.status === "Offline" || Boolean(answer?.isError);
+    return {
       ...member,
+      // Only a leader records that a member is offline.
+      status: silent && !hasQuorum && member.status !== "Offline" ? "Unknown" : member.status,
       name: member.server_name,
-      state: member.status === "Offline" ? undefined : states[index]?.data?.data,
+      state: silent ? undefined : answer?.data?.data,
+      silent,
       // A host that is not clustered reports no location.
       instances: instances.filter(({ location }) => location === member.server_name || location === "none"),
-    }),
-  );
+    };
+  });
   return { ...query, data };
+}
+
+/** The space of pools, each disk once: several pools can be on one disk, and several members can have one pool. */
+export function distinctSpaces(pools: Schema<"PoolState">[]): Schema<"PoolState">["space"][] {
+  return [...new Map(pools.map(({ disk, space }, index) => [disk || index, space])).values()];
 }
 
 export function usedMemory({ sysinfo }: Schema<"MemberState">): number {

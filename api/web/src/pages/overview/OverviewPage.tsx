@@ -1,8 +1,8 @@
 import { useState } from "react";
-import { type InstanceRow, useAccess, useInstances, useList } from "../../api";
+import { type InstanceRow, useAccess, useConnection, useInstances, useList } from "../../api";
 import { Button, bytes, Columns, count, Link, Loaded, Notice, Page, Panel, Stat } from "../../ui";
 import { MemberTable } from "../members/MemberTable";
-import { type MemberRow, usedMemory, useMembers } from "../members/members";
+import { distinctSpaces, type MemberRow, usedMemory, useMembers } from "../members/members";
 import { type Finding, findingsOf } from "./findings";
 
 /** Findings that are shown at first. */
@@ -11,8 +11,13 @@ const FEW = 5;
 const sum = (values: number[]) => values.reduce((total, value) => total + value, 0);
 
 function Figures({ members, instances }: { members: MemberRow[]; instances: InstanceRow[] }) {
+  const hasQuorum = useConnection().state !== "no-quorum";
   const states = members.flatMap(({ state }) => state ?? []);
-  const spaces = states.flatMap((state) => Object.values(state.storage_pools).map(({ space }) => space));
+  const spaces = distinctSpaces(states.flatMap((state) => Object.values(state.storage_pools)));
+  const unknown = (rows: { status: string }[]) => {
+    const found = rows.filter(({ status }) => status === "Unknown").length;
+    return found > 0 ? `, ${count(found)} unknown` : "";
+  };
   const share = (test: (row: InstanceRow) => unknown) => count(instances.filter(test).length);
   const note = (text: string) => <span className="muted small">{text}</span>;
   return (
@@ -21,13 +26,13 @@ function Figures({ members, instances }: { members: MemberRow[]; instances: Inst
         label={<Link to="/instances?all=1">Instances</Link>}
         value={`${share(({ status }) => status === "Running")} running`}
       >
-        {note(`of ${count(instances.length)} in all projects`)}
+        {note(`of ${count(instances.length)} in all projects${unknown(instances)}`)}
       </Stat>
       <Stat
         label={<Link to="/members">Members</Link>}
-        value={`${members.filter(({ status }) => status !== "Offline").length} online`}
+        value={`${members.filter(({ status, state }) => (hasQuorum ? ["Online", "Evacuated"].includes(status) : state)).length} online`}
       >
-        {note(`of ${members.length}`)}
+        {note(`of ${members.length}${unknown(members)}`)}
       </Stat>
       <Stat label="Memory used" value={bytes(sum(states.map(usedMemory)))}>
         {note(`of ${bytes(sum(states.map(({ sysinfo }) => sysinfo.total_ram)))}`)}
@@ -37,9 +42,9 @@ function Figures({ members, instances }: { members: MemberRow[]; instances: Inst
       </Stat>
       <Stat
         label={<Link to="/protection?all=1">Protection</Link>}
-        value={`${share(({ backup }) => backup?.last_success)} backed up`}
+        value={`${share(({ protection }) => protection.backup.level === "good")} backed up`}
       >
-        {note(`${share(({ standbys }) => standbys.length)} with a standby copy`)}
+        {note(`${share(({ protection }) => protection.failover.level === "good")} can fail over`)}
       </Stat>
     </Columns>
   );
@@ -84,15 +89,29 @@ function FirstUser() {
 
 export default function OverviewPage() {
   const members = useMembers();
-  const instances = useInstances() ?? [];
+  const instances = useInstances();
+  const connection = useConnection().state;
   const warnings = useList("/1.0/warnings", {});
+  const targets = useList("/1.0/backup-targets", {});
   return (
     <Page title="Overview">
       <Loaded query={members}>
         {(rows) => (
           <>
-            <Figures members={rows} instances={instances} />
-            <Loaded query={warnings}>{(all) => <Attention findings={findingsOf(rows, instances, all)} />}</Loaded>
+            <Figures members={rows} instances={instances ?? []} />
+            <Loaded query={{ ...warnings, data: instances && warnings.data }}>
+              {(all) => (
+                <Attention
+                  findings={findingsOf({
+                    members: rows,
+                    instances: instances ?? [],
+                    warnings: all,
+                    targets: targets.data ?? [],
+                    connection,
+                  })}
+                />
+              )}
+            </Loaded>
             <FirstUser />
             <Panel flush title="Members">
               <MemberTable members={members} />

@@ -2,12 +2,14 @@ import { HardDrive } from "lucide-react";
 import { pools } from "../../actions/catalog/storage";
 import { type Schema, useAccess } from "../../api";
 import { bytes, Meter, Page } from "../../ui";
+import { distinctSpaces } from "../members/members";
 import { ObjectTable } from "../objects/ObjectTable";
 import { useSpace } from "./space";
 
 export default function PoolsPage() {
   const spaceOf = useSpace();
-  const sum = (pool: string, figure: "used" | "total") => spaceOf(pool).reduce((all, one) => all + one[figure], 0);
+  const sum = (pool: string, figure: "used" | "total") =>
+    distinctSpaces(spaceOf(pool).map((one) => one.pool)).reduce((all, one) => all + one[figure], 0);
   const space = ({ name }: Schema<"Pool">) =>
     sum(name, "total") > 0 && (
       <Meter inline label="Space" value={sum(name, "used")} max={sum(name, "total")} format={bytes} />

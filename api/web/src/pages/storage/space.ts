@@ -6,7 +6,7 @@ export function useSpace() {
   const { data: members = [] } = useMembers(useAccess().can("inspect"));
   return (pool: string) =>
     members.flatMap(({ name: member, state }) => {
-      const space = state?.storage_pools[pool]?.space;
-      return space ? [{ member, ...space }] : [];
+      const found = state?.storage_pools[pool];
+      return found ? [{ member, ...found.space, pool: found }] : [];
     });
 }
