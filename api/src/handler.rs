@@ -82,7 +82,7 @@ bodies! {
     auth::{Group, GroupPut, IdentityPut, ProviderGroup, TlsPost},
     acl::{Acl, Put}, address_set::{AddressSet, Put}, backup::{Post, Rename}, certificate::{Post, Put},
     backup_target::{Post, RestorePost, RunPost, VerifyPost}, balance::{Balancer, BalancerPut, Forward, ForwardPut},
-    cluster::{Certificate, Group, GroupPut, MemberName, MemberPut, MemberStatePost, Put, WebCertificate},
+    cluster::{Certificate, Group, GroupPut, MemberName, MemberPut, MemberStatePost, Put, RebalancePost, WebCertificate},
     image::{Alias, AliasPut, ExportPost, Put}, image_metadata::{ImageMetadata, Patch},
     instance::{BulkState, Put, Rebuild, Rename, SnapshotPost, SnapshotPut, StatePut}, network::{Post, Put, Rename},
     peer::{Peer}, pool::{Post}, profile::{Profile, Put}, project::{Project}, warning::{Put},

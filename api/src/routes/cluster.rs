@@ -37,6 +37,14 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes::<WebCertificate>()
         .returns_nothing(),
+        Route::post(
+            "/1.0/cluster/ca",
+            Access::Admin,
+            Need::Cluster,
+            service::ca_rotation::post,
+            "Replaces the CA of the cluster, and the key and the certificate of each member.",
+        )
+        .starts_operation(),
         Route::get(
             "/1.0/cluster/rebalance",
             Access::Admin,
@@ -52,6 +60,7 @@ pub(crate) fn routes() -> Vec<Route> {
             rebalance::post,
             "Balances the load of the members.",
         )
+        .takes::<basalt_types::cluster::RebalancePost>()
         .starts_operation(),
     ]
     .into_iter()

@@ -96,6 +96,26 @@ async fn only_administrators_cancel_what_an_evacuation_moves() {
 }
 
 #[tokio::test]
+async fn a_move_goes_to_the_member_of_its_plan() {
+    let world = World::of(3).await;
+    let client = world.client();
+    world.create_on("heavy1", true, "?target=node1").await;
+    let path = "/1.0/instances/heavy1?target=@default";
+    let best = client.post("/1.0/instances/heavy1/plan?target=@default", json!({"migration": true})).await.ok();
+    // As if the plan had been made under another load.
+    let shown = if best["to"] == "node2" { "node3" } else { "node2" };
+    let body = |member: &str| json!({"migration": true, "planned_member": member});
+    assert!(client.post(path, body("node1")).await.error(409).contains("the plan is out of date"));
+    let tenant = tenant(&world, listen(&world, 0).await, "default").await;
+    tenant.send(Method::POST, path, body(shown)).await.error(409);
+    client.post(path, body(shown)).await.ok();
+    assert_eq!(client.get(MOVE).await.ok()["to"], shown);
+    let state = world.state();
+    let moving = state.instances.values().next().unwrap();
+    assert!(moving.pending.chosen.is_some(), "it is not taken for a rebalancing");
+}
+
+#[tokio::test]
 async fn a_plan_does_without_a_slow_estimate_before_its_client_gives_up() {
     let world = World::of(2).await;
     world.create_on("a", true, "?target=node1").await;

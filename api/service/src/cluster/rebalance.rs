@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use basalt_model::ClusterState;
 use basalt_model::instance::Instance;
 use basalt_port::{LiveState, clock};
 use basalt_scheduler::{Reason, Request, Step, Usage, fits};
+use basalt_types::cluster::RebalancePost;
 use basalt_types::migration::Plan;
 use serde_json::{Map, json};
 
@@ -32,9 +34,12 @@ pub async fn get(call: Call) -> Shown<Vec<Plan>> {
 }
 
 /// Moves the instances in an operation. If one cannot be moved, the others still are.
-pub async fn post(call: Call) -> Outcome {
+pub async fn post(call: Call, body: RebalancePost) -> Outcome {
     call.on_leader()?;
-    let steps = steps(&call, &call.ports.telemetry.live().await)?;
+    let steps: Vec<Step> = match &body.plan {
+        Some(shown) => shown.iter().map(|plan| planned_step(&call.view, plan)).collect::<Result<_, _>>()?,
+        None => steps(&call, &call.ports.telemetry.live().await)?,
+    };
     let new = New { description: "Rebalancing cluster", may_cancel: true, ..New::default() };
     call.start(new, |call, handle| async move {
         let (mut moved, mut failed) = (0, Vec::new());
@@ -52,6 +57,19 @@ pub async fn post(call: Call) -> Outcome {
             Err(Error::Refused(format!("moved {moved} of {} instances: {}", steps.len(), failed.join("; "))))
         }
     })
+}
+
+/// Converts a move that a client was shown.
+fn planned_step(view: &ClusterState, plan: &Plan) -> Result<Step, Error> {
+    let outdated = || Error::Conflict(format!("the plan is out of date for {}: review the new one", plan.instance));
+    let from = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated)?;
+    let to = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated)?;
+    let is_named = |found: &&Instance| found.name.as_str() == plan.instance && found.project.as_str() == plan.project;
+    let instance = view.living_on(from.id).find(is_named).filter(|found| found.can_move_live()).ok_or_else(outdated)?;
+    if from.id == to.id {
+        return Err(Error::invalid("plan", format!("{} is on {} already", plan.instance, plan.to)));
+    }
+    Ok(Step { id: instance.id, from: from.id, to: to.id })
 }
 
 fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
@@ -91,9 +109,41 @@ async fn execute(call: &Call, step: Step, count: &str, handle: &Handle) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::Timestamp;
+    use basalt_model::instance::{Intent, Phase, Placement, Report};
+    use basalt_model::{Epoch, NodeId, Timestamp, testing};
 
     use super::*;
+
+    #[test]
+    fn a_plan_is_carried_out_as_shown_or_refused() {
+        let mut state = ClusterState::default();
+        for id in [NodeId(1), NodeId(2), NodeId(3)] {
+            state.members.insert(id, testing::member(id, &format!("node{id}")));
+        }
+        let mut web = testing::instance("web");
+        web.run.intent = Intent::Running;
+        web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        web.report = Some(Report {
+            epoch: Epoch(1),
+            generation: web.generation,
+            phase: Phase::Running,
+            made: true,
+            request: web.run.request,
+            reason: None,
+            at: Timestamp(1),
+        });
+        state.instances.insert(web.id, web.clone());
+        let shown = |from: &str| Plan {
+            instance: "web".into(),
+            project: "default".into(),
+            from: from.into(),
+            to: "node3".into(),
+            ..Plan::default()
+        };
+        let step = planned_step(&state, &shown("node1")).unwrap();
+        assert_eq!((step.id, step.from, step.to), (web.id, NodeId(1), NodeId(3)));
+        assert!(matches!(planned_step(&state, &shown("node2")), Err(Error::Conflict(_))));
+    }
 
     #[test]
     fn a_start_hardly_counts() {

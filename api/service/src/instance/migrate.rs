@@ -12,6 +12,7 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::target::Target;
 use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
 use basalt_port::Downtime;
+use basalt_scheduler::Choice;
 use basalt_types::instance::Rename;
 use serde_json::{Map, Value, json};
 
@@ -107,16 +108,21 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
         Some(_) => call.ports.telemetry.live().await.remove(&instance.id).unwrap_or_default().downtime,
         None => Downtime::default(),
     };
-    let Proposal { command, plan, guest } = Proposal::of(&call, &instance, &body, known)?;
+    let Proposal { mut command, plan, guest } = Proposal::of(&call, &instance, &body, known)?;
     let live = matches!(guest, Guest::RunsOn);
     if let Guest::Stops(why) = guest {
         stopped::check(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
+    let planned = plan::follow(&call, instance.id, &mut command, &body.planned_member)?;
     let (before, after) = ((&instance.project, &instance.spec), (&plan.project, &plan.spec));
     let warning = spec::lost_interface::warning(&call.view, before, after);
     let MovePlan { name, project, .. } = plan;
     let alone = body.instance_only || body.container_only;
     let landing = begin(&call, &instance, command).await?;
+    if let (Some(Choice { node, why }), Some(epoch)) = (planned, landing) {
+        // This only records why the instance is there, and is refused if the move has already ended.
+        let _ = call.propose(Command::Instance(InstanceCommand::Choose { id: instance.id, epoch, node, why })).await;
+    }
     // The operation stays in the project of the request, where the client looks for it.
     let new = New {
         resources: instance_resources(&name),
@@ -160,6 +166,7 @@ pub(crate) async fn shift(call: &Call, instance: &Instance, to: NodeId, handle: 
 /// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
 /// the move is done.
 async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
+    wait::pool::checked_again(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
     // A quick move may have ended by now.
     let given = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);

@@ -3,7 +3,7 @@ import { Button, Command, Copyable, Dialog, Notice, Progress, present, Text, Tex
 import { cancelOperation } from "./catalog/operation";
 import { type Confirmation, commandOf, inputOf, type Target } from "./define";
 import { Fields } from "./Fields";
-import { type Offer, startAction, titleOf, useAvailability, useRun } from "./run";
+import { type Offer, type ShownPlan, startAction, titleOf, useAvailability, useRun } from "./run";
 
 export function Consequences({ confirmation }: { confirmation: Confirmation | undefined }) {
   const lost = present(confirmation?.lost ?? []);
@@ -50,6 +50,8 @@ export function ActionDialog<T extends Target>({
 }) {
   const [input, setInput] = useState(() => inputOf(action, target, action.preset));
   const [obstacle, setObstacle] = useState<string>();
+  const [plan, setPlan] = useState<ShownPlan>();
+  const planned = { ...input, ...plan?.input };
   const { run, busy, progress, operation, error, abortUpload } = useRun(action);
   const confirmation = action.confirm?.(target, input);
   const typed = useTypedConfirmation(confirmation?.typed && target.name);
@@ -63,6 +65,11 @@ export function ActionDialog<T extends Target>({
   const missing = fields
     .filter(({ name, required }) => required && input[name] === "")
     .map(({ name }) => [name, name.toUpperCase()]);
+  const submit = async () => {
+    if (disabled) return;
+    if (await run(target, planned, plan?.verify)) onClose();
+    else plan?.renew?.();
+  };
   const buttons = (
     <>
       {busy && cancel && <Button onPress={cancel}>Abort</Button>}
@@ -83,12 +90,12 @@ export function ActionDialog<T extends Target>({
       wide={action.wide}
       onClose={onClose}
       buttons={buttons}
-      onSubmit={async () => !disabled && (await run(target, input)) && onClose()}
-      foot={<Command text={commandOf(action, target, { ...input, ...Object.fromEntries(missing) })} />}
+      onSubmit={submit}
+      foot={<Command text={commandOf(action, target, { ...planned, ...Object.fromEntries(missing) })} />}
     >
       <Consequences confirmation={confirmation} />
       <Fields fields={fields} input={input} onChange={setInput} error={error} />
-      {action.Preview && <action.Preview target={target} input={input} onBlock={setObstacle} />}
+      {action.Preview && <action.Preview target={target} input={input} onBlock={setObstacle} onPlan={setPlan} />}
       {typed.field}
       {blocked && !busy && <Notice tone="warning">{blocked}</Notice>}
       {busy && <Progress text={progress || operation?.description || "Working…"} />}

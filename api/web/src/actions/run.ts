@@ -9,6 +9,17 @@ export interface PreviewProps<T, I = Input> {
   input: I;
   /** Call it from an effect with the reason why the action must not run, or with `undefined`. */
   onBlock: (reason: string | undefined) => void;
+  /** Call it from an effect with what makes the action follow the plan that is shown. */
+  onPlan: (plan: ShownPlan | undefined) => void;
+}
+
+export interface ShownPlan {
+  /** Replaces input, so that the request names what the plan has chosen. */
+  input?: Input;
+  /** Runs before the request, where that cannot name the plan. It rejects if the plan is no longer the same. */
+  verify?: () => Promise<void>;
+  /** Reads the plan again, after the action has failed. */
+  renew?: () => unknown;
 }
 
 /** An action, and what a page adds to it for one place. */
@@ -136,11 +147,12 @@ export function useRun<T extends Target>(action: Offer<T>) {
     };
   }, []);
   /** Resolves to whether it succeeded. */
-  const run = async (target: T, input: Input): Promise<boolean> => {
+  const run = async (target: T, input: Input, verify?: ShownPlan["verify"]): Promise<boolean> => {
     if (upload.current) return false;
     upload.current = new AbortController();
     setState({ busy: true });
     try {
+      await verify?.();
       const result = await execute(
         action,
         target,

@@ -123,22 +123,25 @@ step("takes a snapshot and restores it", async () => {
 
 step("migrates after showing the plan", async () => {
   const { location } = await query("/1.0/instances/web1");
-  const target = members.find(({ name }) => name !== location)?.name ?? "";
+  const other = members.find(({ name }) => name !== location)?.name ?? "";
   await admin.tab("Summary");
   // The estimate comes from the last shutdown and start.
   await admin.choose("web1", "Restart");
   await admin.submit("Restart");
   await eventually(async () =>
-    assert.match(await basalt("move", "web1", `--target=${target}`, "--plan"), /downtime_ms/),
+    assert.match(await basalt("move", "web1", `--target=${other}`, "--plan"), /downtime_ms/),
   );
   await admin.choose("web1", "Migrate");
-  await admin.field("Target member").selectOption(target);
-  await admin.dialog.getByText(`${location} → ${target}`).waitFor();
+  const target = (await admin.dialog.getByText(`${location} → `).innerText()).replace(/.* → /, "");
   assert.match(await admin.dialog.innerText(), /restarts on the target\s+Expected downtime\s+About \d/);
   await admin.audit("plan");
+  const sent = page.waitForRequest((request) => request.postData()?.includes("planned_member") ?? false);
   await admin.submit("Migrate");
+  assert.equal((await sent).postDataJSON().planned_member, target);
   await page.getByRole("link", { name: target, exact: true }).waitFor();
   const moved = await query("/1.0/instances/web1");
+  const { placement } = await query("/1.0/instances/web1?recursion=1");
+  assert.equal(placement.cause, "move");
   assert.deepEqual([moved.location, moved.status, await fileOf("/answer")], [target, "Running", "42"]);
 });
 
@@ -157,6 +160,16 @@ step("uploads, shows and downloads a file", async () => {
   assert.equal(Buffer.concat(await (await download.createReadStream()).toArray()).toString(), text);
 });
 
+step("follows links to directories and files", async () => {
+  await basalt("exec", "web1", "--", "sh", "-c", "mkdir /live && ln -s ../answer /live/linked && ln -s /live /current");
+  await admin.visit("/instances/web1?tab=files");
+  await page.getByRole("link", { name: "symlink current" }).click();
+  await page.getByRole("link", { name: "symlink linked" }).click();
+  await page.getByLabel("Contents of /current/linked").getByText("42").waitFor();
+  const [download] = await Promise.all([page.waitForEvent("download"), admin.button("Download").click()]);
+  assert.equal(Buffer.concat(await (await download.createReadStream()).toArray()).toString(), "42\n");
+});
+
 step("edits keys, and keeps another client's change", async () => {
   await admin.visit("/instances/web1?tab=configuration");
   await admin.field("Description").fill("Shop");
@@ -171,6 +184,42 @@ step("edits keys, and keeps another client's change", async () => {
     assert.deepEqual([description, config["user.tags"]], ["Shop", "web,production"]);
   });
   await page.locator(".editor-bar").waitFor({ state: "detached" });
+});
+
+step("combines two changes of the profiles", async () => {
+  for (const name of ["mine", "theirs"]) await basalt("profile", "create", name);
+  await page.reload();
+  await page.getByText("mine", { exact: true }).click();
+  await basalt("profile", "add", "web1", "theirs");
+  admin.expected = /status of 412/;
+  await admin.button("Review and save").click();
+  await admin.button("Save", admin.dialog).click();
+  await admin.button("Combine and review").click();
+  await admin.button("Save", admin.dialog).click();
+  await page.locator(".editor-bar").waitFor({ state: "detached" });
+  assert.deepEqual((await query("/1.0/instances/web1")).profiles, ["default", "theirs", "mine"]);
+});
+
+step("edits a device, and keeps or reports another client's change", async () => {
+  const set = (pair: string) => basalt("profile", "device", "set", "mine", "data", pair);
+  const stored = async () => (await query("/1.0/profiles/mine")).devices.data;
+  await basalt("profile", "remove", "web1", "mine");
+  await basalt("profile", "device", "add", "mine", "data", "disk", "source=/srv", "path=/one");
+  await admin.visit("/profiles/mine?tab=devices");
+  await admin.choose("data", "Edit");
+  await admin.field("path").fill("/two");
+  await set("readonly=true");
+  await admin.submit("Save");
+  assert.deepEqual(await stored(), { type: "disk", source: "/srv", path: "/two", readonly: "true" });
+
+  await page.getByRole("row", { name: /path=\/two/ }).waitFor();
+  await admin.choose("data", "Edit");
+  await admin.field("path").fill("/three");
+  await set("path=/theirs");
+  await admin.button("Save", admin.dialog).click();
+  await admin.dialog.getByText("somebody has set path to “/theirs”").waitFor();
+  assert.equal((await stored()).path, "/theirs");
+  await admin.button("Cancel", admin.dialog).click();
 });
 
 step("the table follows a guest that powers off, and the palette starts it", async () => {

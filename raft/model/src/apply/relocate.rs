@@ -14,7 +14,7 @@ use super::volume::attached_move;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::evacuation::Evacuation;
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placed, Placement, Report};
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::snapshot::Stage;
 use crate::target::Target;
 use crate::volume::CustomVolume;
@@ -219,6 +219,12 @@ pub(super) fn assign(
 ) -> Outcome {
     let (found, mut on_its_way) = under_way(state, id, target_epoch)?;
     open_member(state, node)?;
+    // A move that follows a plan begins with its destination, and only lacks the reason.
+    let lacks_reason = on_its_way.to == Some(node) && found.pending.chosen.is_none();
+    if lacks_reason && !why.is_empty() && state.feature_level >= LEVEL_11 {
+        find(state, id)?.pending.chosen = Some(why.to_owned());
+        return Ok(());
+    }
     if on_its_way.to.is_some() {
         return Err(Rejected::Stale(format!("instance {} is already on its way", found.name)));
     }

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, VM_MEMORY};
 use basalt_model::keys::instance::LIMITS_MEMORY;
 use basalt_model::volume::CustomVolume;
-use basalt_model::{ClusterState, InstanceId, NodeId, PoolName, VolumeId};
-use basalt_scheduler::{Choice, choice, migration_id};
+use basalt_model::{ClusterState, Command, InstanceId, NodeId, PoolName, VolumeId};
+use basalt_scheduler::{Choice, choice, fits, migration_id};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
 use futures_util::{StreamExt, stream};
@@ -42,6 +43,40 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let plan = tried(&call, &instance, proposal, &live)?;
     let moved = Moved { instance: &instance, pool, volumes };
     outcome::shown(sized(&call, moved, plan, Instant::now() + MEASURING).await)
+}
+
+/// Makes the command of a move go to the `member` that its plan has named, if any. Returns that member, and the reason.
+///
+/// # Errors
+/// The member can no longer take the instance. A caller that may not choose members needs it to be the scheduler's choice.
+pub(super) fn follow(
+    call: &Call,
+    id: InstanceId,
+    command: &mut Command,
+    member: &str,
+) -> Result<Option<Choice>, Error> {
+    if member.is_empty() {
+        return Ok(None);
+    }
+    call.on_leader()?;
+    let outdated =
+        || Error::Conflict(format!("the plan is out of date, and nothing was moved to {member}: review the new one"));
+    let node = call.view.members.values().find(|known| known.name.as_str() == member).ok_or_else(outdated)?.id;
+    let mut state = ClusterState::clone(&call.view);
+    state.apply(command)?;
+    let request = state.instances.get(&id).and_then(|instance| migration_id(&state, instance)).ok_or_else(outdated)?;
+    let loads = call.loads();
+    let chosen = match choice(&state, &loads, &request) {
+        Ok(best) if best.node == node => best,
+        _ if call.who.full() && fits(&state, &loads, &request, node).is_ok() => {
+            Choice { node, why: "the plan of the move named it".into() }
+        }
+        _ => return Err(outdated()),
+    };
+    if let Command::Instance(InstanceCommand::Move { to, .. } | InstanceCommand::MoveRunning { to, .. }) = command {
+        *to = Some(node);
+    }
+    Ok(Some(chosen))
 }
 
 /// Gives plans the bytes that their moves would send. A volume with several users counts once.

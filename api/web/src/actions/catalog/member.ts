@@ -4,6 +4,7 @@ import { actionsOn, flag, href, request } from "../define.ts";
 export interface MemberTarget {
   name: string;
   status: string;
+  fenced?: boolean | undefined;
 }
 
 const action = actionsOn<MemberTarget>();
@@ -53,7 +54,8 @@ export const fenceMember = action({
   icon: ShieldAlert,
   need: "cluster",
   danger: true,
-  blocked: ({ status }) => status === "Online" && "Only for a member that is offline",
+  blocked: ({ status, fenced }) =>
+    fenced ? "It is fenced already" : status === "Online" && "Only for a member that is offline",
   confirm: () => ({
     text: "Power the host off first: an instance that still runs there would then run twice.",
     lost: ["What each instance has written since its last standby copy"],
@@ -121,8 +123,11 @@ export const rebalance = actionsOn<object>()({
   label: "Rebalance",
   icon: Scale,
   need: "cluster",
+  initial: () => ({ plan: "" }),
   confirm: () => ({ text: "Migrates running instances from members that are loaded much more than others." }),
-  request: () => request("post", "/1.0/cluster/rebalance", {}),
+  /** `plan` is the JSON of the moves that the dialog shows. */
+  request: (_, { plan }) =>
+    request("post", "/1.0/cluster/rebalance", {}, plan ? { plan: JSON.parse(plan) } : undefined),
   command: () => ["cluster", "rebalance"],
   done: () => "Rebalanced the cluster",
   example: { target: {} },

@@ -6,20 +6,27 @@ export interface Movable extends InstanceTarget {
   location: string;
 }
 
-export type MoveInput = { target: string; pool: string; downtime: string };
+/** `planned` is the member that the plan in the dialog has named. */
+export type MoveInput = { target: string; pool: string; downtime: string; planned: string };
 
 /** The group that members join when they are added. */
 const ANY = "@default";
 
-export function moveBody({ name }: Movable, { pool, downtime }: MoveInput): Schema<"InstanceRename"> {
-  return { name, migration: true, pool, ...(downtime && { max_downtime_ms: Math.round(Number(downtime) * 1000) }) };
+export function moveBody({ name }: Movable, { pool, downtime, planned }: MoveInput): Schema<"InstanceRename"> {
+  return {
+    name,
+    migration: true,
+    pool,
+    ...(planned && { planned_member: planned }),
+    ...(downtime && { max_downtime_ms: Math.round(Number(downtime) * 1000) }),
+  };
 }
 
 export const moveInstance = actionsOn<Movable>()({
   label: "Migrate",
   icon: ArrowRightLeft,
   need: "edit",
-  initial: ({ location }) => ({ target: location === "none" ? "" : ANY, pool: "", downtime: "" }),
+  initial: ({ location }) => ({ target: location === "none" ? "" : ANY, pool: "", downtime: "", planned: "" }),
   fields: (instance) => {
     const members = list("/1.0/cluster/members", {});
     const others = optionsFrom(members, ({ server_name, status }) => ({

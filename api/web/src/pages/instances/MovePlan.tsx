@@ -26,7 +26,7 @@ function sizeOf({ size, size_is_fallback }: Plan): string {
 }
 
 /** What a migration would do. The dialog cannot be submitted before it is shown. */
-export function MovePlan({ target, input, onBlock }: PreviewProps<Movable, MoveInput>) {
+export function MovePlan({ target, input, onBlock, onPlan }: PreviewProps<Movable, MoveInput>) {
   const params = { name: target.name, project: target.project, target: input.target };
   const enabled = Boolean(input.target || input.pool);
   const query = useRequest(request("post", "/1.0/instances/{name}/plan", params, moveBody(target, input)), {
@@ -38,6 +38,9 @@ export function MovePlan({ target, input, onBlock }: PreviewProps<Movable, MoveI
   const waiting = error ? messageOf(error) : enabled ? "The plan is being computed" : "Choose a storage pool";
   const blocked = plan ? (stays ? (plan.obstacles?.[0] ?? "The instance would not move") : undefined) : waiting;
   useEffect(() => onBlock(blocked), [onBlock, blocked]);
+  const planned = input.target.startsWith("@") ? (plan?.to ?? "") : "";
+  const { refetch } = query;
+  useEffect(() => onPlan({ input: { planned }, renew: refetch }), [onPlan, planned, refetch]);
   if (!enabled) return null;
   return (
     <Panel title="Plan">

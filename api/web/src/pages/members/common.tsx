@@ -1,5 +1,5 @@
 import { useEffect } from "react";
-import { type Offer, withPreview } from "../../actions";
+import { type Offer, type PreviewProps, withPreview } from "../../actions";
 import {
   evacuateMember,
   fenceMember,
@@ -26,17 +26,39 @@ function fateOf({ to, guest }: Plan, fencing: boolean): string {
   return to ? (MOVES[guest] ?? guest) : guest === "stops" ? "Is stopped" : "Stays";
 }
 
-interface PlansProps {
+/** What a plan promises. Its estimates and its reasons change with the load. */
+const promisesOf = (plans: Plan[] = []) =>
+  plans
+    .map(({ project, instance, to, guest }) => JSON.stringify([project, instance, to, guest]))
+    .sort()
+    .join();
+
+interface PlansProps extends Pick<PreviewProps<unknown>, "onBlock" | "onPlan"> {
   source: ApiRequest<Plan[]>;
   fencing?: boolean;
-  onBlock: (reason: string | undefined) => void;
+  /** The request takes the plan, as the input `plan`, and does nothing else. */
+  exact?: boolean;
 }
 
 /** What would happen to each instance. The dialog cannot be submitted before it is shown. */
-function Plans({ source, fencing = false, onBlock }: PlansProps) {
+function Plans({ source, fencing = false, exact = false, onBlock, onPlan }: PlansProps) {
   const query = useRequest(source, { every: false });
-  const blocked = query.data ? undefined : "The plan is not known yet";
+  const { data, refetch } = query;
+  const blocked = data
+    ? exact && data.length === 0
+      ? "There is nothing to move"
+      : undefined
+    : "The plan is not known yet";
   useEffect(() => onBlock(blocked), [onBlock, blocked]);
+  useEffect(() => {
+    if (exact) return onPlan({ input: { plan: JSON.stringify(data ?? []) }, renew: refetch });
+    const verify = async () => {
+      const { data: answer } = await refetch({ throwOnError: true });
+      if (promisesOf(answer?.data) !== promisesOf(data))
+        throw new Error("Nothing was done, because the plan has changed: review the new one");
+    };
+    onPlan({ verify });
+  }, [onPlan, exact, data, refetch]);
   return (
     <Panel flush title="Plan">
       <Table
@@ -86,21 +108,19 @@ const planOf = ({ name }: MemberTarget, action: string, mode = "") =>
 const wide = <T,>(offer: Offer<T>): Offer<T> => ({ ...offer, wide: true });
 
 export const evacuateWithPlan = wide(
-  withPreview(evacuateMember, ({ target, input, onBlock }) => (
-    <Plans source={planOf(target, "evacuate", input.mode)} onBlock={onBlock} />
+  withPreview(evacuateMember, ({ target, input, ...report }) => (
+    <Plans source={planOf(target, "evacuate", input.mode)} {...report} />
   )),
 );
 export const restoreWithPlan = wide(
-  withPreview(restoreMember, ({ target, onBlock }) => <Plans source={planOf(target, "restore")} onBlock={onBlock} />),
+  withPreview(restoreMember, ({ target, ...report }) => <Plans source={planOf(target, "restore")} {...report} />),
 );
 export const fenceWithPlan = wide(
-  withPreview(fenceMember, ({ target, onBlock }) => (
-    <Plans fencing source={planOf(target, "fence")} onBlock={onBlock} />
-  )),
+  withPreview(fenceMember, ({ target, ...report }) => <Plans fencing source={planOf(target, "fence")} {...report} />),
 );
 export const rebalanceWithPlan = wide(
-  withPreview(rebalance, ({ onBlock }) => (
-    <Plans source={request("get", "/1.0/cluster/rebalance", {})} onBlock={onBlock} />
+  withPreview(rebalance, ({ onBlock, onPlan }) => (
+    <Plans exact source={request("get", "/1.0/cluster/rebalance", {})} {...{ onBlock, onPlan }} />
   )),
 );
 
