@@ -8,6 +8,7 @@ mod fixed_address;
 mod imposed;
 pub mod lost_interface;
 mod nat;
+mod network_devices;
 pub mod root_disk;
 mod saved_memory;
 pub mod taken_port;
@@ -107,8 +108,8 @@ pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool)
 /// Names every invalid key.
 pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
     plain_text("config", config)?;
-    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
     keys::check_units(table, config).map_err(|wrong| Error::keys("config", &wrong))?;
+    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
     // Storage volumes have the same key.
     let key = &instance::BACKUPS_TARGET;
     match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
@@ -189,6 +190,16 @@ fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
         return Err(Error::invalid("devices", format!("{name:?} contains / or :, so upgrade all members first")));
     }
     Ok(())
+}
+
+/// Like [`devices`], for devices that a user has just written, and can therefore correct.
+///
+/// # Errors
+/// Names the device and the key at fault.
+pub fn edited_devices(state: &ClusterState, given: Devices, present: &Devices) -> Result<Devices, Error> {
+    let given = devices(state, given, present)?;
+    network_devices::check(state, &given, present)?;
+    Ok(given)
 }
 
 /// Checks that no device in `given` takes the interface name or the path of another one, except those that already have

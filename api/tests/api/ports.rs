@@ -409,7 +409,11 @@ impl Remotes for FakeRemotes {
         Ok(Offer { fingerprint, filename: "far.tar".into(), public: true, ..Offer::default() })
     }
 
-    async fn list(&self, server: &str, _: &ServerPolicy) -> Result<Vec<basalt_port::remote::ListedImage>, PortError> {
+    async fn list(
+        &self,
+        server: &str,
+        _: &basalt_port::remote::ServerPolicy,
+    ) -> Result<Vec<basalt_port::remote::ListedImage>, PortError> {
         self.check(server).map(|()| Vec::new())
     }
 
@@ -457,6 +461,10 @@ impl Membership for Facts {
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
         let remove = Command::Member(MemberCommand::Remove { id: node, force });
         self.0.propose(remove).await.map(|_| ()).map_err(|e| PortError::Conflict(e.to_string()))
+    }
+
+    fn new_authority(&self) -> Result<basalt_model::ca_rotation::Authority, PortError> {
+        Err(PortError::Conflict("these members have no CA".into()))
     }
 
     fn host(&self) -> HostFacts {

@@ -92,6 +92,7 @@ fn an_appliance_has_its_usual_size() {
         name: "router".into(),
         cpus: Some(8),
         memory: Some(16 << 30),
+        is_isolated: true,
         disks: vec![disk("file1", "router-disk1.vmdk", None, None)],
         ..Vm::default()
     };
