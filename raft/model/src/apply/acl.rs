@@ -26,6 +26,7 @@ impl Change for AclCommand {
                 }
                 state.acls.remove(name);
                 state.acls.insert(fresh, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
+                super::renamed::acl(state, name, to);
                 Ok(())
             }
             AclCommand::Remove(name) => {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::{Outcome, address, exists, expect_generation, listen, not_found, spec};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::{Allocation, NetworkCommand};
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::network::check::{self, values};
 use crate::network::{Network, NetworkKind, RouterAddress, subnet, tunnel, zone};
 use crate::{ClusterState, Generation, NetworkKey, ProjectName, Rejected, keys};
@@ -48,6 +48,7 @@ impl Change for NetworkCommand {
                 after.networks.insert(fresh.clone(), renamed);
                 address::span::renumber(&mut after, name, &[])?;
                 address::span::renumber(&mut after, &fresh, &[])?;
+                super::renamed::network(&mut after, name, to);
                 *state = after;
                 Ok(())
             }
@@ -79,6 +80,11 @@ impl Change for NetworkCommand {
     fn feature_level(&self) -> u32 {
         match self {
             NetworkCommand::Span { .. } => LEVEL_10,
+            NetworkCommand::Add(Network { config, .. }) | NetworkCommand::Update { config, .. }
+                if config.contains_key(keys::bridge::SECURITY_PROTECTED_SUBNETS.name()) =>
+            {
+                LEVEL_11
+            }
             NetworkCommand::Add(Network { config, .. }) | NetworkCommand::Update { config, .. }
                 if config.contains_key(keys::bridge::BRIDGE_SCOPE.name()) =>
             {

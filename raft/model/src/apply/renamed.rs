@@ -1,12 +1,23 @@
-//! Records that refer to a renamed object by its name. They follow from feature level 10: members of earlier releases
-//! leave them alone, and all members must have the same state.
+//! Records that refer to a renamed object by its name. They follow from feature level 10 or 11: members of earlier
+//! releases leave them alone, and all members must have the same state.
 
-use crate::instance::{Instance, Placement};
+use std::collections::BTreeMap;
+
+use crate::backup::Subject;
+use crate::device::{is_volume, set_volume};
+use crate::evacuation::MARK;
+use crate::instance::{Instance, Placement, Spec};
 use crate::keys::instance::VOLATILE_CLOUD_INIT_INSTANCE_ID;
-use crate::keys::project::RESTRICTED_CLUSTER_GROUPS;
-use crate::level::LEVEL_10;
+use crate::keys::nic::{NETWORK, PARENT, SECURITY_ACLS};
+use crate::keys::project::{
+    RESTRICTED_CLUSTER_GROUPS, RESTRICTED_NETWORKS_ACCESS, RESTRICTED_NETWORKS_SUBNETS, RESTRICTED_NETWORKS_UPLINKS,
+};
+use crate::level::{LEVEL_10, LEVEL_11};
 use crate::target::Target;
-use crate::{ClusterState, GroupName, InstanceId, MemberName, ProfileName, ProjectName};
+use crate::volume::CustomVolume;
+use crate::{
+    AclKey, AclName, ClusterState, GroupName, InstanceId, MemberName, NetworkKey, NetworkName, ProfileName, ProjectName,
+};
 
 pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) {
     if state.feature_level < LEVEL_10 {
@@ -27,6 +38,9 @@ pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) 
 }
 
 pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName) {
+    if state.feature_level >= LEVEL_11 {
+        change_instances(state, |instance| rename_in_list(&mut instance.spec.config, MARK, name.as_str(), to.as_str()));
+    }
     if state.feature_level >= LEVEL_10 {
         retarget(state, &Target::Member(name), &Target::Member(to.clone()));
     }
@@ -55,6 +69,121 @@ pub(super) fn profile(state: &mut ClusterState, project: &ProjectName, name: &Pr
             replace(&mut moving.plan.spec.profiles, name, to);
         }
     });
+    change_saved_specs(state, |user, spec| {
+        if is_meant(user) {
+            replace(&mut spec.profiles, name, to);
+        }
+    });
+}
+
+/// Renames a network in the restrictions of projects, and in saved configurations. No instance or profile uses it.
+pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkName) {
+    if state.feature_level < LEVEL_11 {
+        return;
+    }
+    let before = state.clone();
+    let name = id.name.as_str();
+    // A project without a network of this name can only mean that of the default project.
+    let is_meant = |user: &ProjectName| {
+        let own = before.meant(user, &id.name);
+        own == *id || (id.project.is_default() && !before.networks.contains_key(&own))
+    };
+    for present in before.projects.values() {
+        let mut project = present.clone();
+        if is_meant(&project.name) {
+            rename_in_list(&mut project.config, RESTRICTED_NETWORKS_ACCESS.name(), name, to.as_str());
+        }
+        if id.project.is_default() {
+            rename_in_list(&mut project.config, RESTRICTED_NETWORKS_UPLINKS.name(), name, to.as_str());
+            rename_in_list(&mut project.config, RESTRICTED_NETWORKS_SUBNETS.name(), name, to.as_str());
+        }
+        if project != *present {
+            project.generation = project.generation.next();
+            state.projects.insert(project.name.clone(), project);
+        }
+    }
+    change_saved_specs(state, |user, spec| {
+        for device in spec.devices.values_mut() {
+            if is_meant(user) {
+                rename_in_list(device, NETWORK.name(), name, to.as_str());
+            }
+            if id.project.is_default() {
+                rename_in_list(device, PARENT.name(), name, to.as_str());
+            }
+        }
+    });
+}
+
+/// Renames a network ACL in saved configurations. Nothing else uses it.
+pub(super) fn acl(state: &mut ClusterState, id: &AclKey, to: &AclName) {
+    let before = state.clone();
+    change_saved_specs(state, |user, spec| {
+        if before.meant(user, &id.name) == *id {
+            for device in spec.devices.values_mut() {
+                rename_in_list(device, SECURITY_ACLS.name(), id.name.as_str(), to.as_str());
+            }
+        }
+    });
+}
+
+/// Renames a storage volume in saved configurations, also in those of instances that no longer use it.
+pub(super) fn volume(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) {
+    let before = state.clone();
+    change_saved_specs(state, |user, spec| {
+        if before.volume_project(user) == old.project {
+            for device in spec.devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
+                set_volume(device, &new.pool, &new.name);
+            }
+        }
+    });
+}
+
+/// Changes the configurations that instances can get later: those of snapshots, backups, restores and moves. `change`
+/// also gets the project in which the configuration would be used.
+fn change_saved_specs(state: &mut ClusterState, change: impl Fn(&ProjectName, &mut Spec)) {
+    if state.feature_level < LEVEL_11 {
+        return;
+    }
+    let before = state.clone();
+    for instance in before.instances.values() {
+        for present in before.snapshots_of(instance.id) {
+            let mut snapshot = present.clone();
+            change(&instance.project, &mut snapshot.spec);
+            if snapshot.spec != present.spec {
+                state.snapshots.insert((instance.id, snapshot.id), snapshot);
+            }
+        }
+        for present in before.backups_of(instance.id) {
+            let mut backup = present.clone();
+            if let Subject::Instance(spec) = &mut backup.subject {
+                change(&instance.project, spec);
+            }
+            if backup.subject != present.subject {
+                state.backups.insert((backup.volume, backup.id), backup);
+            }
+        }
+    }
+    change_instances(state, |instance| {
+        if let Some(former) = &mut instance.pending.former_spec {
+            change(&instance.project, former);
+        }
+        if let Placement::Moving(moving) = &mut instance.placement {
+            change(&moving.plan.project, &mut moving.plan.spec);
+        }
+    });
+}
+
+/// Replaces a name in the comma-separated list under `key`. An entry can have a suffix after a colon.
+fn rename_in_list(config: &mut BTreeMap<String, String>, key: &str, name: &str, to: &str) {
+    let Some(list) = config.get_mut(key) else { return };
+    let suffix = |entry: &str| {
+        let rest = entry.trim().strip_prefix(name)?;
+        (rest.is_empty() || rest.starts_with(':')).then(|| rest.to_owned())
+    };
+    if list.split(',').any(|entry| suffix(entry).is_some()) {
+        let renamed = |entry: &str| suffix(entry).map_or_else(|| entry.trim().to_owned(), |rest| format!("{to}{rest}"));
+        *list = list.split(',').map(renamed).collect::<Vec<_>>().join(",");
+    }
 }
 
 /// Drops the ID for cloud-init. The next start draws another, so that the guest takes its new host name.

@@ -190,6 +190,9 @@ pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomV
             }
         }
     }
+    if !has_namesakes {
+        crate::apply::renamed::volume(state, old, new);
+    }
     for id in affected {
         state.instances.touch(id);
         if let Some(instance) = state.instances.get(&id) {
