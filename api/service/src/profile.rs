@@ -73,7 +73,7 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
         name: ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?,
         description: body.description,
         config: config(&call, &Map::new(), body.config)?,
-        devices: spec::devices(&call.view, body.devices, &Default::default())?,
+        devices: spec::edited_devices(&call.view, body.devices, &Default::default())?,
         generation: Generation(1),
     };
     let (location, project) = (format!("/1.0/profiles/{}", profile.name), profile.project.clone());
@@ -107,7 +107,7 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 
 async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let devices = spec::devices(&call.view, changed.devices, &present.devices)?;
+    let devices = spec::edited_devices(&call.view, changed.devices, &present.devices)?;
     let hidden = spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
     let config = config(call, &present.config, changed.config)?;
     let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
@@ -118,15 +118,20 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
     let concerned =
         await_applied::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
             || devices != present.devices;
-    let update = ProfileCommand::Update {
+    let may_resize = devices != present.devices;
+    let update = Command::Profile(ProfileCommand::Update {
         project: changed.project,
         name: changed.name,
         expect: call.bound_to(present.generation),
         description: changed.description,
         config,
         devices,
-    };
-    let updated = call.propose(Command::Profile(update)).await?;
+    });
+    if may_resize {
+        let users: Vec<_> = call.view.profile_users(&present.project, &present.name).collect();
+        crate::root_size::check_content(call, &update, &users).await?;
+    }
+    let updated = call.propose(update).await?;
     call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
     let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
     late.notify(outcome::warned(outcome::done(), warnings))

@@ -10,6 +10,7 @@
 
 pub mod balance;
 pub mod check;
+pub mod cluster_ports;
 pub(crate) mod free;
 pub mod listen;
 pub mod nat;

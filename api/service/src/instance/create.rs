@@ -9,10 +9,11 @@ use basalt_port::remote::RemoteImage;
 use basalt_types::instance::{Post, Source};
 use serde_json::Map;
 
+use super::copy_volumes::VolumeCopies;
 use super::image_source::{local, remote_copy, source};
 use super::migrate::receive;
 use super::new_instance::{name, target};
-use super::{copy, refresh, restore, shared_volumes, size, volatile};
+use super::{copy, refresh, restore, size, volatile};
 use crate::call::Call;
 use crate::error::Error;
 use crate::image::source::cached;
@@ -35,21 +36,35 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
         return from_remote(call, body, wanted);
     }
     let left_out = copy::left_out(&call, &body)?;
-    let mut instance = instance(&call, body)?;
+    let mut instance = instance(&call, body.clone())?;
     check_lacks(&call, &instance)?;
+    let mut volumes = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
-    let mut warnings = spec::warnings(&call.view, &instance.project, &instance.spec, None);
+    let view = volumes.as_ref().map_or(&call.view, |volumes| &volumes.preview);
+    let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
     warnings.extend(left_out.into_iter().chain(copy::lost_interface(&call.view, &instance)));
-    if matches!(instance.spec.origin, Origin::Copy(_)) {
-        warnings.extend(shared_volumes::warnings(&call.view, &instance));
+    warnings.extend(volumes.iter_mut().flat_map(|volumes| volumes.warnings.drain(..)));
+    if let Origin::Copy(copy) = &instance.spec.origin
+        && let Some(source) = call.view.instances.get(&copy.source)
+    {
+        call.trace_instance("read-for-copy", source);
     }
     let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
-    // The record is created before the response, so that a refusal becomes the response.
-    call.propose(command(&call, instance)).await?;
+    let with_volumes = match volumes.filter(|volumes| !volumes.is_empty()) {
+        Some(volumes) => Some((volumes, instance)),
+        None => {
+            // The record is created before the response, so that a refusal becomes the response.
+            call.propose(command(&call, instance)).await?;
+            None
+        }
+    };
     let url = format!("/1.0/instances/{name}");
     let new = operation(&name, &project);
     let operation = call.start(new, |call, handle| async move {
-        wait::created(&call.tasks, id, &handle).await?;
+        match with_volumes {
+            Some((volumes, instance)) => Box::pin(volumes.run(&call, instance, &handle)).await?,
+            None => wait::created(&call.tasks, id, &handle).await?,
+        }
         call.happened("instance-created", url, Some(&project));
         if starts_later {
             restore::start(&call, id).await?;
@@ -187,7 +202,7 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         description: body.description.clone(),
         ephemeral: body.ephemeral,
         config,
-        devices: spec::devices(&call.view, body.devices.clone(), &Default::default())?,
+        devices: spec::edited_devices(&call.view, body.devices.clone(), &Default::default())?,
         profiles: spec::profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default))?,
     };
     spec::complete(&call.view, project, spec, None)

@@ -67,11 +67,15 @@ fn tag(forward: &Forward) -> String {
 
 pub async fn list(call: Call, name: String) -> Listed<wire::Forward> {
     let network = call.network(&name)?;
-    Ok(network.forwards.iter().map(|(listen, forward)| (url(&network.id(), *listen), show(forward))).collect())
+    let forwards = super::shared::forwards(&call, &network).await;
+    Ok(forwards.iter().map(|forward| (url(&network.id(), forward.listen), show(forward))).collect())
 }
 
 pub async fn get(call: Call, name: String, listen: String) -> Shown<wire::Forward> {
-    let (_, forward) = find(&call, &name, &listen)?;
+    let (_, stored) = find(&call, &name, &listen)?;
+    let visible = super::shared::forwards(&call, &call.network(&name)?).await;
+    let found = visible.into_iter().find(|forward| forward.listen == stored.listen);
+    let forward = found.ok_or_else(|| Error::NotFound("Network forward".into()))?;
     outcome::tagged(show(&forward), &tag(&forward))
 }
 
@@ -84,6 +88,7 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
         ports: ports(body.ports)?,
         generation: Generation(1),
     };
+    listen::check_cluster_ports(&call, &network, forward.listen, &of_forward(&forward)).await?;
     let location = url(&network, forward.listen);
     let (source, project) = (path(&network, forward.listen), network.project.clone());
     let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
@@ -121,6 +126,7 @@ pub async fn patch(call: Call, name: String, listen: String, body: wire::Forward
 
 async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Forward) -> Outcome {
     call.check_tag(|| tag(present))?;
+    listen::check_cluster_ports(call, &network, forward.listen, &of_forward(&forward)).await?;
     let (source, project) = (path(&network, present.listen), network.project.clone());
     let expect = Expect::Present(call.bound_to(present.generation));
     let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };

@@ -2,14 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use basalt_model::NetworkKey;
+use basalt_model::network::NetworkKind;
+use basalt_model::network::cluster_ports;
 use basalt_types::Map;
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
 use crate::spec::taken_port::{self, Range};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses an IP address in any notation.
 ///
@@ -17,6 +25,38 @@ use crate::spec::taken_port::{self, Range};
 /// The text is not an IP address.
 pub(crate) fn address(field: &str, text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::invalid(field, format!("{text:?} is not an IP address")))
+}
+
+/// Checks that a network takes no port of the cluster if it listens at these `ports` of `listen`.
+///
+/// # Errors
+/// Names the port and its user.
+pub(crate) async fn check_cluster_ports(
+    call: &Call,
+    network: &NetworkKey,
+    listen: IpAddr,
+    ports: &BTreeSet<Range>,
+) -> Result<(), Error> {
+    // The router of a logical network takes the whole address.
+    let takes_all = call.view.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Ovn);
+    let mut used = cluster_ports::all(&call.view);
+    used.retain(|used| {
+        takes_all || ports.iter().any(|&(transport, _, first, last)| used.is_within(transport, first, last))
+    });
+    let hosts: BTreeSet<String> = used.iter().map(|used| used.host.clone()).collect();
+    let found = join_all(hosts.clone().into_iter().map(|host| has_address(host, listen))).await;
+    let Some((host, _)) = hosts.iter().zip(found).find(|(_, has_address)| *has_address) else { return Ok(()) };
+    let conflicts: Vec<String> = used.iter().filter(|used| used.host == *host).map(ToString::to_string).collect();
+    let remedy = if takes_all { "choose another address" } else { "list only other ports, or choose another address" };
+    Err(Error::Conflict(format!("listen_address: {}: {remedy}", conflicts.join("; "))))
+}
+
+/// Whether `host`, which is a name or an address, stands for this address.
+async fn has_address(host: String, address: IpAddr) -> bool {
+    match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
+        Ok(Ok(mut found)) => found.any(|found| found.ip() == address),
+        Ok(Err(_)) | Err(_) => false,
+    }
 }
 
 /// Returns a warning for each proxy that listens where the network does `now`, but did not `before`.

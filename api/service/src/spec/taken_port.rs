@@ -116,7 +116,7 @@ fn translated(properties: &Map) -> Vec<Range> {
     ranges(&proxy.listen)
 }
 
-fn ranges(listen: &Endpoint) -> Vec<Range> {
+pub(super) fn ranges(listen: &Endpoint) -> Vec<Range> {
     let (transport, ports) = match listen {
         Endpoint::Tcp(ports) => (Transport::Tcp, ports),
         Endpoint::Udp(ports) => (Transport::Udp, ports),
@@ -131,7 +131,7 @@ fn overlap(one: &Range, other: &Range) -> bool {
 }
 
 /// Whether a program that listens at `own` does so at all addresses, `ip` among them.
-fn is_wildcard(own: IpAddr, ip: IpAddr) -> bool {
+pub(super) fn is_wildcard(own: IpAddr, ip: IpAddr) -> bool {
     own.is_unspecified() && (own.is_ipv6() || ip.is_ipv4())
 }
 

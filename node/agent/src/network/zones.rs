@@ -21,7 +21,6 @@ use basalt_port::Telemetry;
 use basalt_runtime::Shutdown;
 use tokio::sync::watch;
 
-const PORT: u16 = 53;
 /// Minimum interval between updates of the zones for other reasons than a change of a zone, and their maximum age.
 const PAUSE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_secs(10);
@@ -30,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// Returns the address where this member serves zones.
 fn address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
-    parse_listen(keys::member::CORE_DNS_ADDRESS.text(&state.members.get(&me)?.config)?, PORT).ok()
+    parse_listen(keys::member::CORE_DNS_ADDRESS.text(&state.members.get(&me)?.config)?, keys::member::DNS_PORT).ok()
 }
 
 /// Provides guest addresses for the zones, and is notified of the state version that the zones show.

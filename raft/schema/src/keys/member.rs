@@ -4,6 +4,8 @@ use super::check::{LISTEN, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
 use crate::level::{LEVEL_9, LEVEL_10};
 
+/// Port for network zones if `core.dns_address` names none.
+pub const DNS_PORT: u16 = 53;
 /// Port for metrics if `core.metrics_address` names none, as in LXD and Incus.
 pub const METRICS_PORT: u16 = 9100;
 /// Port for browsers if `core.web_address` names none.

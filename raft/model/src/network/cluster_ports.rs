@@ -1,0 +1,114 @@
+//! The ports that the cluster itself uses. A forward, a load balancer or a proxy on one of them would cut members off.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use super::balance::Transport;
+use super::check::NORTHBOUND;
+use super::{span, tunnel};
+use crate::ClusterState;
+use crate::keys::member::{CORE_DNS_ADDRESS, CORE_METRICS_ADDRESS, CORE_WEB_ADDRESS, DNS_PORT, METRICS_PORT, WEB_PORT};
+use crate::keys::parse::parse_listen;
+use crate::member::Member;
+
+const GENEVE_PORT: u16 = 6081;
+/// The northbound and the southbound database, and the ports on which each of them replicates.
+const OVN_DATABASE_PORTS: [u16; 4] = [6641, 6642, 6643, 6644];
+
+/// One port on one host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterPort {
+    /// An address without brackets, or a name.
+    pub host: String,
+    pub transport: Transport,
+    pub port: u16,
+    /// Who uses it, such as `the API of member node1`.
+    pub user: String,
+}
+
+impl ClusterPort {
+    /// Returns the address of the host; `None` if only its name is known.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    /// Whether it is in this range of ports.
+    pub fn is_within(&self, transport: Transport, first: u16, last: u16) -> bool {
+        self.transport == transport && (first..=last).contains(&self.port)
+    }
+}
+
+impl fmt::Display for ClusterPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} port {} of {} is used by {}", self.transport.as_str(), self.port, self.host, self.user)
+    }
+}
+
+/// Returns all ports that the cluster uses with its present configuration.
+pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
+    let northbound = state.config.get(NORTHBOUND).map(String::as_str).unwrap_or_default();
+    let mut tunnel_ports = BTreeSet::from([span::PORT]);
+    if !northbound.is_empty() {
+        tunnel_ports.insert(GENEVE_PORT);
+    }
+    for tunnel in state.networks.values().flat_map(|network| tunnel::of(network).into_values()) {
+        if let tunnel::Protocol::Vxlan { port, .. } = tunnel.protocol {
+            tunnel_ports.insert(port);
+        }
+    }
+    let mut ports: Vec<ClusterPort> =
+        state.members.values().flat_map(|member| of_member(member, &tunnel_ports)).collect();
+    // Each is `tcp:HOST:PORT` or `ssl:HOST:PORT`.
+    for (host, own_port) in northbound.split(',').filter_map(|remote| split(remote.trim().split_once(':')?.1)) {
+        for port in OVN_DATABASE_PORTS.into_iter().chain([own_port]) {
+            let user = "the databases of OVN".to_owned();
+            ports.push(ClusterPort { host: host.to_owned(), transport: Transport::Tcp, port, user });
+        }
+    }
+    ports
+}
+
+fn of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> {
+    let mut ports = Vec::new();
+    let mut add = |host: &str, transport, port, purpose: &str| {
+        let user = format!("{purpose} of member {}", member.name);
+        ports.push(ClusterPort { host: host.to_owned(), transport, port, user });
+    };
+    let mut hosts = BTreeSet::new();
+    let announced = &member.announced;
+    for (address, purpose) in [(&announced.api_address, "the API"), (&announced.cluster_address, "the cluster traffic")]
+    {
+        let Some((host, port)) = split(address) else { continue };
+        add(host, Transport::Tcp, port, purpose);
+        hosts.insert(host.to_owned());
+    }
+    for host in &hosts {
+        for port in tunnel_ports {
+            add(host, Transport::Udp, *port, "the tunnels");
+        }
+    }
+    let services = [
+        (CORE_DNS_ADDRESS.name(), DNS_PORT, Transport::Udp),
+        (CORE_DNS_ADDRESS.name(), DNS_PORT, Transport::Tcp),
+        (CORE_METRICS_ADDRESS.name(), METRICS_PORT, Transport::Tcp),
+        (CORE_WEB_ADDRESS.name(), WEB_PORT, Transport::Tcp),
+    ];
+    for (key, default_port, transport) in services {
+        let Some(listen) = member.config.get(key).and_then(|text| parse_listen(text, default_port).ok()) else {
+            continue;
+        };
+        if listen.ip().is_unspecified() {
+            hosts.iter().for_each(|host| add(host, transport, listen.port(), key));
+        } else {
+            add(&listen.ip().to_string(), transport, listen.port(), key);
+        }
+    }
+    ports
+}
+
+/// Splits `HOST:PORT`.
+fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
