@@ -143,12 +143,12 @@ fn networks(bed: &Bed) {
             assert!(link.contains(part), "{}: {link}", node.name);
         }
     };
-    on_hosts("mtu 1500");
+    on_hosts("mtu 1450");
     bed.run(&["network", "set", "br7", "bridge.mtu", "1400"]);
     assert_eq!(bed.run(&["network", "get", "br7", "bridge.mtu"]).trim(), "1400");
     on_hosts("mtu 1400");
     bed.run(&["network", "unset", "br7", "bridge.mtu"]);
-    assert_eq!(bed.run(&["network", "get", "br7", "bridge.mtu"]).trim(), "");
+    assert_eq!(bed.run(&["network", "get", "br7", "bridge.mtu"]).trim(), "1450");
     bed.refused(&["network", "set", "br7", "colour", "red"], &["colour"]);
     let edited = bed.run(&["network", "show", "br7"]).replace("description: \"\"", "description: seven");
     bed.cli.run_with_input(&["network", "edit", "br7"], &edited);

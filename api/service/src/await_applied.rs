@@ -62,7 +62,7 @@ impl Late {
 }
 
 impl Call {
-    /// Waits until every member has applied `version`, which created `network` or a part of it. Proposes `removal` if
+    /// Waits until every member has applied `version`, which created `network` or added to it. Proposes `removal` if
     /// one of them cannot set up the network.
     ///
     /// # Errors
@@ -147,7 +147,7 @@ impl Call {
     async fn undo(&self, removal: Command, why: String) -> (Option<Version>, Error) {
         match self.propose(removal).await {
             Ok(removed) => (Some(removed.version), Error::Refused(why)),
-            Err(error) => (None, Error::Internal(format!("{why}; cannot undo the creation: {error}"))),
+            Err(error) => (None, Error::Internal(format!("{why}; cannot undo the change: {error}"))),
         }
     }
 

@@ -11,6 +11,7 @@ mod listen;
 pub mod logical;
 pub mod peer;
 mod reach;
+mod shared;
 mod span;
 mod subnet;
 pub mod zone;
@@ -43,7 +44,7 @@ fn show(call: &Call, network: &Network) -> wire::Network {
         name: network.name.to_string(),
         description: network.description.clone(),
         kind: network.kind.as_str().into(),
-        config: shown_config(network),
+        config: shared::config(call, network, shown_config(network)),
         managed: true,
         status: "Created".into(),
         locations: member_names(call),
@@ -220,7 +221,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         call.set_pending(object, kind.as_str(), member, body.config).await?;
         return outcome::created(&location);
     }
-    let given = with_parent(&call, &id, kind, body.config)?;
+    let given = span::with_scope(kind, with_parent(&call, &id, kind, body.config)?, None)?;
     let config = subnet::concrete(&call.view, &id.project, kind, given, None)?;
     let warnings = tunnel::incomplete(&config);
     let (description, project) = (body.description, id.project.clone());
@@ -280,10 +281,13 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, present: &Network, description: String, given: basalt_types::Map) -> Outcome {
     call.check_tag(|| tag(present))?;
     spec::check_new(&call.view, present.kind.keys(), &given, &present.config)?;
+    let given = span::with_scope(present.kind, given, Some(present))?;
     let config = subnet::concrete(&call.view, &present.project, present.kind, given, Some(present))?;
-    let is_for_one = call.target().is_some() && call.view.members.len() > 1 && config != present.config;
-    let for_all = is_for_one.then(|| "changed on all members: a network has the same configuration on each".to_owned());
-    let ignored = for_all.into_iter().chain(classless(&spec::new_values(&config, &present.config)));
+    if call.target().is_some() && call.view.members.len() > 1 && config != present.config {
+        return Err(Error::invalid("target", "a network has the same configuration on all members: omit the target"));
+    }
+    let new_values = spec::new_values(&config, &present.config);
+    let ignored = classless(&new_values);
     let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
     let changed = concerned.then(|| present.id());
     let warnings = tunnel::incomplete(&config);
@@ -296,8 +300,18 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
         NetworkCommand::Update { name: present.id(), expect, description, config }
     };
     let updated = call.propose(Command::Network(update)).await?;
-    call.happened_in("network-updated", path(&present.id()), &present.project);
-    let late = call.networks_changed(changed, updated.version).await?;
+    // Only the members can tell whether their dnsmasq takes the lines.
+    let late = if new_values.contains_key(keys::bridge::RAW_DNSMASQ.name()) {
+        let description = present.description.clone();
+        let expect = Some(present.generation.next());
+        let revert = NetworkCommand::Update { name: present.id(), expect, description, config: present.config.clone() };
+        let late = call.network_created(present.id(), updated.version, Command::Network(revert)).await?;
+        call.happened_in("network-updated", path(&present.id()), &present.project);
+        late
+    } else {
+        call.happened_in("network-updated", path(&present.id()), &present.project);
+        call.networks_changed(changed, updated.version).await?
+    };
     let moved = subnet::left_behind(call, present).into_iter().chain(span::renumbered(call, &leased));
     let moved = moved.chain(subnet::not_followed(call, present));
     outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(moved).chain(ignored))

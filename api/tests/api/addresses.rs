@@ -9,8 +9,8 @@ use crate::world::World;
 async fn world() -> World {
     let world = World::of(1).await;
     let client = world.client();
-    let lab =
-        json!({"name": "lab", "type": "bridge", "config": {"ipv4.address": "10.9.0.1/24", "ipv6.address": "none"}});
+    let config = json!({"ipv4.address": "10.9.0.1/24", "ipv6.address": "none", "bridge.scope": "member"});
+    let lab = json!({"name": "lab", "type": "bridge", "config": config});
     assert_eq!(client.post("/1.0/networks", lab).await.code, 201);
     let blue = json!({"name": "blue", "config": {"features.profiles": "false"}});
     assert_eq!(client.post("/1.0/projects", blue).await.code, 201);

@@ -14,7 +14,7 @@ const LAB: &str = "/1.0/networks/lab";
 /// Creates a cluster with a network of a known subnet.
 async fn world() -> World {
     let world = World::of(2).await;
-    let config = json!({"ipv4.address": "10.9.0.1/24", "ipv6.address": "none"});
+    let config = json!({"ipv4.address": "10.9.0.1/24", "ipv6.address": "none", "bridge.scope": "member"});
     let lab = json!({"name": "lab", "type": "bridge", "config": config});
     assert_eq!(world.client().post("/1.0/networks", lab).await.code, 201);
     world
@@ -169,6 +169,68 @@ async fn a_forward_at_the_port_of_a_proxy_comes_with_a_warning() {
             "{changed:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn new_bridges_span_the_cluster() {
+    let world = world().await;
+    let client = world.client();
+    let scope =
+        async |name: &str| client.get(&format!("/1.0/networks/{name}")).await.ok()["config"]["bridge.scope"].clone();
+    let lan = json!({"ipv4.address": "none", "bridge.external_interfaces": "eth1"});
+    for (name, config, expected) in [("plain", json!({}), json!("cluster")), ("lan", lan, Value::Null)] {
+        assert_eq!(client.post("/1.0/networks", json!({"name": name, "config": config})).await.code, 201);
+        assert_eq!(scope(name).await, expected);
+        // Tools that declare a whole configuration do not know the key.
+        client.put(&format!("/1.0/networks/{name}"), json!({"config": {"ipv4.address": "auto"}})).await.ok();
+        assert_eq!(scope(name).await, expected);
+    }
+    let refused = client.patch("/1.0/networks/plain", json!({"config": {"bridge.external_interfaces": "eth2"}})).await;
+    assert!(refused.error(400).contains("also set bridge.scope=member"));
+}
+
+#[tokio::test]
+async fn ports_of_the_cluster_are_refused() {
+    let world = world().await;
+    let client = world.client();
+    let announcement = world.state().members.get(&NodeId(2)).unwrap().announced.clone();
+    let announcement = Box::new(Announcement { cluster_address: "192.0.2.2:8444".into(), ..announcement });
+    world.propose(Command::Member(MemberCommand::Announce { id: NodeId(2), announcement })).await;
+    let forwards = "/1.0/networks/lab/forwards";
+    let ports = |range: &str| json!([{"protocol": "udp", "listen_port": range, "target_address": "10.9.0.5"}]);
+    let forward = |listen: &str, range: &str| json!({"listen_address": listen, "ports": ports(range)});
+    let tunnel = "udp port 8444 of 192.0.2.2 is used by the tunnels of member node2";
+    assert!(client.post(forwards, forward("192.0.2.2", "8000-9000")).await.error(409).contains(tunnel));
+    assert_eq!(client.post(forwards, forward("192.0.2.9", "8000-9000")).await.code, 201);
+    assert_eq!(client.post(forwards, forward("192.0.2.2", "8000-8443")).await.code, 201);
+    let changed = client.patch(&format!("{forwards}/192.0.2.2"), json!({"ports": ports("8444")})).await;
+    assert!(changed.error(409).contains(tunnel));
+    for (name, listen, is_refused) in
+        [("a", "udp:192.0.2.2:8444", true), ("b", "tcp:0.0.0.0:8443", true), ("c", "tcp:192.0.2.9:8443", false)]
+    {
+        let connect = format!("{}:127.0.0.1:80", &listen[..3]);
+        let devices = json!({"web": {"type": "proxy", "listen": listen, "connect": connect}});
+        let answer = client.post("/1.0/profiles", json!({"name": name, "devices": devices})).await;
+        if is_refused {
+            assert!(answer.error(400).contains("choose another port"), "{listen}");
+        } else {
+            assert_eq!(answer.code, 201);
+        }
+    }
+}
+
+#[tokio::test]
+async fn settings_that_cannot_take_effect_are_not_saved() {
+    let world = world().await;
+    let client = world.client();
+    let for_one = client.patch(&format!("{LAB}?target=node2"), json!({"config": {"bridge.mtu": "1400"}})).await;
+    assert!(for_one.error(400).contains("omit the target"));
+
+    let mut nic = json!({"type": "nic", "nictype": "bridged", "parent": "br7", "ipv4.address": "192.0.2.5"});
+    let refused = client.post("/1.0/profiles", json!({"name": "lan", "devices": {"eth0": nic}})).await.error(400);
+    assert!(refused.contains("devices.eth0.ipv4.address") && refused.contains("unmanaged bridge br7"), "{refused}");
+    nic["security.ipv4_filtering"] = "true".into();
+    assert_eq!(client.post("/1.0/profiles", json!({"name": "lan", "devices": {"eth0": nic}})).await.code, 201);
 }
 
 #[tokio::test]

@@ -41,13 +41,12 @@ async fn a_setting_that_does_not_take_effect_as_asked_has_a_warning() {
         answer.ok();
         assert!(format!("{:?}", answer.headers).contains(text), "{text}: {answer:?}");
     };
-    let change = json!({"config": {"bridge.mtu": "1400"}});
-    warns(client.patch("/1.0/networks/basaltbr0?target=node2", change).await, "changed on all members");
     for (driver, key, value) in
         [("dir", "size", "5GiB"), ("btrfs", "zfs.pool_name", "tank"), ("zfs", "btrfs.mount_options", "noatime")]
     {
         let answer = client.post(POOLS, json!({"name": driver, "driver": driver, "config": {key: value}})).await;
-        warns(answer, &format!("{key} has no effect on a {driver} pool"));
+        let refusal = answer.error(400);
+        assert!(refusal.contains(&format!("has no effect on a {driver} pool")), "{refusal}");
     }
     let zone = "0-25.0.99.10.in-addr.arpa";
     client.post("/1.0/network-zones", json!({"name": zone})).await.ok();
@@ -68,4 +67,13 @@ async fn a_restricted_project_sees_only_the_interfaces_that_it_may_use() {
     }
     client.patch("/1.0/projects/p", json!({"config": {"restricted.networks.access": "foo,lo"}})).await.ok();
     assert_eq!(client.get("/1.0/networks?project=p").await.ok(), json!(["/1.0/networks/lo"]));
+}
+
+#[tokio::test]
+async fn a_new_ceph_pool_must_name_its_user() {
+    let world = World::of(1).await;
+    let pool = |config| json!({"name": "shared", "driver": "ceph", "config": config});
+    let refusal = world.client().post("/1.0/storage-pools", pool(json!({"ceph.user.name": ""}))).await.error(400);
+    assert!(refusal.starts_with("config.ceph.user.name: is missing"), "{refusal}");
+    assert_eq!(world.client().get("/1.0/storage-pools").await.ok(), json!(["/1.0/storage-pools/default"]));
 }

@@ -1,13 +1,42 @@
-//! Conversion of a bridge into one that spans the cluster.
+//! Bridges that span the cluster: the default for new ones, and the conversion of others.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use basalt_model::command::Allocation;
-use basalt_model::network::Network;
+use basalt_model::keys::bridge::{BRIDGE_EXTERNAL_INTERFACES, BRIDGE_SCOPE, IPV4_OVN_RANGES};
+use basalt_model::network::{Network, NetworkKind, span, tunnel};
+use basalt_types::Map;
 
 use super::lease;
 use crate::call::Call;
+use crate::error::Error;
+
+/// Makes a bridge span the cluster if its configuration names no scope, unless it leads to other hosts by itself. A
+/// `present` bridge that does not span the cluster stays so.
+///
+/// # Errors
+/// A bridge that spans the cluster would get a second path between members.
+pub(super) fn with_scope(kind: NetworkKind, mut config: Map, present: Option<&Network>) -> Result<Map, Error> {
+    if kind != NetworkKind::Bridge {
+        return Ok(config);
+    }
+    let is_set = |key: &str| config.get(key).is_some_and(|value| !value.is_empty());
+    let leads_out =
+        is_set(BRIDGE_EXTERNAL_INTERFACES.name()) || is_set(IPV4_OVN_RANGES.name()) || tunnel::is_named(&config);
+    if !is_set(BRIDGE_SCOPE.name()) && present.map_or(!leads_out, Network::spans) {
+        config.insert(BRIDGE_SCOPE.name().into(), span::CLUSTER.into());
+    }
+    if leads_out && span::is_set(&config) {
+        let why = format!(
+            "{} does not work with {BRIDGE_EXTERNAL_INTERFACES}, {IPV4_OVN_RANGES} or tunnels: also set \
+             {BRIDGE_SCOPE}=member, or use another bridge",
+            span::CLUSTER
+        );
+        return Err(Error::invalid(BRIDGE_SCOPE.name(), why));
+    }
+    Ok(config)
+}
 
 /// Returns the IPv4 addresses that interfaces on a bridge have from the DHCP servers of their members.
 pub(super) async fn leased(call: &Call, network: &Network) -> Vec<Allocation> {

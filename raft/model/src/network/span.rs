@@ -14,6 +14,9 @@ use crate::rejected::{Outcome, invalid};
 /// UDP port of the tunnels. It is not a standard one, so filtering it does not affect other tunnels of the hosts.
 pub const PORT: u16 = 8444;
 
+/// The value of `bridge.scope` for such a bridge.
+pub const CLUSTER: &str = "cluster";
+
 /// Returns the bytes that a tunnel from this address adds to each packet.
 pub fn overhead(address: IpAddr) -> u32 {
     if address.is_ipv4() { 50 } else { 70 }
@@ -21,7 +24,7 @@ pub fn overhead(address: IpAddr) -> u32 {
 
 /// Whether a bridge with this configuration spans the cluster.
 pub fn is_set(config: &std::collections::BTreeMap<String, String>) -> bool {
-    bridge::BRIDGE_SCOPE.text(config) == Some("cluster")
+    bridge::BRIDGE_SCOPE.text(config) == Some(CLUSTER)
 }
 
 impl Network {

@@ -57,6 +57,11 @@ pub fn of(network: &Network) -> BTreeMap<String, Tunnel> {
     all(&network.config).filter_map(complete).collect()
 }
 
+/// Whether the configuration has a key of any tunnel.
+pub fn is_named(config: &Config) -> bool {
+    all(config).next().is_some()
+}
+
 /// Returns a warning for each tunnel that is still missing a key.
 pub fn incomplete(config: &Config) -> Vec<String> {
     let warning = |keys: Keys<'_>| Some(format!("there is no tunnel {} yet: set {}", keys.name, keys.read().err()?));

@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::check::{
-    ACTION, ADDRESSES, BOOL, DOMAIN, DOMAINS, INTERFACE, LEASE, MAC, NETWORKS4, NETWORKS6, RANGES4, RANGES6, SUBNET4,
-    SUBNET6, TEXT, address, number, one_of,
+    ACTION, ADDRESSES, BOOL, DOMAIN, DOMAINS, INTERFACE, LEASE, MAC, NETWORKS, NETWORKS4, NETWORKS6, RANGES4, RANGES6,
+    SUBNET4, SUBNET6, TEXT, address, number, one_of,
 };
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
 use crate::id::Mac;
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 
 table! {
     "network_bridge", "Bridge networks", "Set with `basalt network set NETWORK`.";
@@ -26,7 +26,7 @@ table! {
          between the members.", live;
     BRIDGE_SCOPE: Key<&'static str> = "bridge.scope", one_of(&["member", "cluster"]), "member",
         "Whether each member has a separate bridge, or all bridges form one network over VXLAN, in which instances keep \
-         their addresses. `basalt init` sets cluster.", live, since(LEVEL_10);
+         their addresses. New bridges get cluster, unless they have external interfaces, tunnels or ipv4.ovn.ranges.", live, since(LEVEL_10);
     DNS_DOMAIN: Key<String> = "dns.domain", DOMAIN, "basalt", "DNS domain for instance names.", live;
     DNS_MODE: Key<&'static str> = "dns.mode", one_of(&["managed", "dynamic", "none"]), "managed",
         "How instance names are registered: by Basalt (managed), by the instances through DHCP (dynamic), or not \
@@ -106,6 +106,8 @@ table! {
         "Action for unmatched traffic to guests.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
         "Whether the kernel logs unmatched traffic from guests.", live;
+    SECURITY_PROTECTED_SUBNETS: OptionalKey<Vec<IpNet>> = "security.protected_subnets", NETWORKS, "none",
+        "Public subnets that guests of restricted projects must not reach, on any network.", live, since(LEVEL_11);
     TUNNEL_GROUP: Family = "tunnel.*.group", address::<IpAddr>(), "239.0.0.1",
         "Multicast group of all endpoints, instead of remote; vxlan only.", live, since(LEVEL_9);
     TUNNEL_ID: Family = "tunnel.*.id", number::<u32>(0, 16_777_215), "1",

@@ -44,8 +44,8 @@ export const networks = {
         name: "type",
         label: "Type",
         options: [
-          { value: "bridge", label: "Bridge: a separate network on each member" },
-          { value: "ovn", label: "OVN: one network across all members" },
+          { value: "bridge", label: "Bridge: one network across all members, or a LAN" },
+          { value: "ovn", label: "OVN: a network with a router, load balancers and peering" },
           { value: "physical", label: "Physical: an uplink for OVN networks" },
         ],
       },
