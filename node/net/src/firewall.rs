@@ -1,6 +1,6 @@
-//! The nftables rules of a bridge: one table each. `acl` adds the rules that users write.
+//! The nftables rules of a bridge: one table each. `acl` has the rules that users write.
 
-mod acl;
+pub(crate) mod acl;
 
 use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
@@ -36,7 +36,7 @@ fn chains(spec: &BridgeSpec) -> Vec<String> {
         hooked("input", "filter hook input priority filter", &input(spec)),
         hooked("forward", "filter hook forward priority filter", &routed(spec)),
     ];
-    chains.into_iter().flatten().chain(acl::chains(spec)).collect()
+    chains.into_iter().flatten().collect()
 }
 
 fn nat(spec: &BridgeSpec) -> Vec<(NatOrder, String)> {

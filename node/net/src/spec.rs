@@ -14,7 +14,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::{DnsName, Error, HwAddr, IfName};
 
-pub use acl::{AclPolicy, AclRule, NicAcl, Verdict};
+pub use acl::{AclPolicy, AclRule, BridgeAcls, NicAcl, Verdict};
 
 /// A fixed address and a name that DHCP assigns to one client.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,10 +156,6 @@ pub struct BridgeSpec {
     pub dns_domain: Option<DnsName>,
     /// Fixed addresses and names. When one is removed, the client's leases end.
     pub static_leases: Vec<StaticLease>,
-    /// Access lists between the guests and everything else; `None` allows everything.
-    pub acl: Option<AclPolicy>,
-    /// Interfaces with access lists of their own.
-    pub nic_acls: Vec<NicAcl>,
     /// Forwards from addresses of this host to guests.
     pub forwards: Vec<Forward>,
 }
@@ -202,8 +198,6 @@ impl BridgeSpec {
             dns_client_names: false,
             dns_domain: None,
             static_leases: Vec::new(),
-            acl: None,
-            nic_acls: Vec::new(),
             forwards: Vec::new(),
         }
     }

@@ -35,13 +35,16 @@ impl Table<'_> {
             };
         }
         let text = self.text(chains);
-        let listed = self.list(runner).await?;
-        let unchanged = self.state.read(TEXT)?.as_deref() == Some(text.as_str()) && self.state.read(LISTED)? == listed;
-        if listed.is_some() && unchanged {
-            return Ok(());
-        }
-        if listed.is_none() && self.state.read(LISTED)?.is_some() {
-            tracing::info!(table = self.name, "the firewall table was missing; reloading it");
+        // Listing a large table is slow, and pointless if the table is replaced anyway.
+        if self.loaded()?.is_none_or(|loaded| loaded == text) {
+            let listed = self.list(runner).await?;
+            let recorded = self.state.read(LISTED)?;
+            if listed.is_some() && listed == recorded {
+                return Ok(());
+            }
+            if listed.is_none() && recorded.is_some() {
+                tracing::info!(table = self.name, "the firewall table was missing; reloading it");
+            }
         }
         self.state.forget(LISTED)?;
         self.state.write(TEXT, &text)?;
@@ -100,6 +103,11 @@ impl Table<'_> {
 /// A base chain, called by the kernel; `None` without rules.
 pub(crate) fn hooked(name: &str, hook: &str, rules: &[String]) -> Option<String> {
     (!rules.is_empty()).then(|| written(name, &format!("\t\ttype {hook}; policy accept;\n"), rules))
+}
+
+/// An anonymous set or map. It must have an element.
+pub(crate) fn set<T: ToString>(elements: impl IntoIterator<Item = T>) -> String {
+    format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
 }
 
 /// A regular chain, called by other chains.

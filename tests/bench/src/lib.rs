@@ -7,16 +7,19 @@
 // The ban on host commands outside the command runner is for the product.
 #![allow(clippy::disallowed_methods)]
 
+pub mod acls;
 pub mod apparmor;
 pub mod backups;
 pub mod busy;
 pub mod cluster;
 pub mod comparison;
+pub mod confinement;
 pub mod daemons;
 mod disk;
 pub mod earlier;
 pub mod engine;
 pub mod etcd;
+pub mod freeze;
 pub mod front;
 pub mod growth;
 pub mod layers;

@@ -9,14 +9,14 @@ use basalt_tests::testbed;
 
 use super::busy::Watch;
 use super::{
-    Report, apparmor, backups, cluster, disk, earlier, engine, front, growth, layers, live, members, micro, moves,
-    northbound, number, ovsdb, page, placement, plug, pools, raft, scale, setting, shared, snapshots, soak, span,
-    streams, vms, web,
+    Report, acls, apparmor, backups, cluster, confinement, disk, earlier, engine, freeze, front, growth, layers, live,
+    members, micro, moves, northbound, number, ovsdb, page, placement, plug, pools, raft, scale, setting, shared,
+    snapshots, soak, span, streams, vms, web,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 28] = [
+const PARTS: [Part; 31] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -30,6 +30,8 @@ const PARTS: [Part; 28] = [
     ("earlier", earlier::measure),
     ("plug", plug::measure),
     ("span", span::measure),
+    ("acls", acls::measure),
+    ("confinement", confinement::measure),
     ("live", live::measure),
     ("files", live::files::measure),
     ("machines", vms::measure),
@@ -41,6 +43,7 @@ const PARTS: [Part; 28] = [
     ("northbound", northbound::measure),
     ("snapshots", snapshots::measure),
     ("pools", pools::measure),
+    ("freeze", freeze::measure),
     ("layers", layers::measure),
     ("shared", shared::measure),
     ("web", web::measure),

@@ -16,7 +16,7 @@ struct Lab {
 impl Lab {
     fn new() -> Self {
         let lab = Self { bed: cluster(1, "dir") };
-        let config = json!({"ipv4.address": "10.77.5.1/24", "ipv4.nat": "true"});
+        let config = json!({"ipv4.address": "10.77.5.1/24", "ipv4.nat": "true", "bridge.scope": "member"});
         lab.run("POST", "/1.0/networks", &json!({"name": "lab", "type": "bridge", "config": config}));
         lab
     }
@@ -235,9 +235,8 @@ fn traffic_is_counted_across_restarts_and_limited() {
     assert!(shown.lines().any(|line| line.contains("TRAFFIC") && line.contains("MiB")), "{shown}");
 }
 
-/// Traffic between guests and the world outside the bridge.
 #[test]
-fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
+fn acls_and_forwards_apply_on_a_bridge_of_one_member() {
     require!(facility::containers());
     let lab = Lab::new();
     let (node, fabric) = (lab.node(), lab.bed.fabric.netns());
@@ -255,7 +254,7 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     let out = |name: &str| lab.does(name, &format!("ping -c 1 -W 1 {outside}"));
     let inside = || lab.does("peer", &format!("ping -c 1 -W 1 {web}"));
     soon("the page is served", &|| fetches("10.77.5.20", 80));
-    soon("the way out is open", &|| out("web"));
+    soon("the way out and the neighbour are open", &|| out("web") && inside());
 
     // The ACL blocks incoming traffic that it does not allow. Connections that guests open are not affected.
     let rules = |port: &str| {
@@ -266,7 +265,7 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     let assigned = json!({"config": {"security.acls": "web", "security.acls.default.egress.action": "allow"}});
     lab.run("PATCH", "/1.0/networks/lab", &assigned);
     soon("incoming traffic is blocked", &|| !fetches("10.77.5.20", 80));
-    soon("internal and outgoing traffic still passes", &|| out("web") && inside());
+    soon("only outgoing traffic still passes", &|| out("web") && !inside());
     lab.run("PUT", "/1.0/network-acls/web", &rules("80"));
     soon("the changed ACL applies", &|| fetches("10.77.5.20", 80));
     node.restart().unwrap();
@@ -280,7 +279,7 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     lab.run("PATCH", "/1.0/networks/lab", &json!({"config": {"security.acls": ""}}));
     lab.set("web", &alone);
     soon("incoming traffic is blocked", &|| !fetches("10.77.5.20", 80));
-    soon("internal and outgoing traffic still passes", &|| out("web") && inside());
+    soon("only outgoing traffic still passes", &|| out("web") && !inside());
     lab.set("web", &json!({"ipv4.address": "10.77.5.20"}));
     soon("incoming traffic passes again", &|| fetches("10.77.5.20", 80));
     lab.run("PATCH", "/1.0/networks/lab", &assigned);
@@ -292,6 +291,7 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     soon("the forward works from outside", &|| fetches(&own, 8000));
     let script = format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 {own} 8000 | grep -q '<h1>web</h1>'");
     soon(&format!("the forward works from the neighbour {peer}"), &|| lab.does("peer", &script));
+    soon("the forward works from its target", &|| lab.does("web", &script));
     let listen = node.api().get("/1.0/networks/lab/forwards").unwrap();
     assert_eq!(listen, json!([format!("/1.0/networks/lab/forwards/{own}")]));
     let port = json!([{"protocol": "tcp", "listen_port": "8443", "target_address": "10.77.5.20"}]);
@@ -300,6 +300,12 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     assert!(status == 409 && error.contains(&node.name), "{status} {error}");
     lab.run("DELETE", &path, &Value::Null);
     soon("the forward is gone", &|| !fetches(&own, 8000));
+
+    let dnsmasq = |lines: &str| json!({"config": {"raw.dnsmasq": lines}});
+    lab.run("PATCH", "/1.0/networks/lab", &dnsmasq("no-resolv"));
+    let (status, error) = lab.refused("PATCH", "/1.0/networks/lab", &dnsmasq("nonsense"));
+    assert!(status == 400 && error.contains("bad option at line 1"), "{status} {error}");
+    assert_eq!(node.api().get("/1.0/networks/lab").unwrap()["config"]["raw.dnsmasq"], "no-resolv");
 
     // Features of OVN networks are refused, and deleting the network removes its rules.
     let inner = json!({"ingress": [{"action": "allow", "source": "@internal"}]});
@@ -312,7 +318,7 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     lab.run("DELETE", "/1.0/networks/lab", &Value::Null);
     let netns = format!("--net=/run/netns/{}", node.netns);
     let tables = || host::run(&["nsenter", &netns, "nft", "list", "tables"]).unwrap();
-    soon("no rules are left", &|| !tables().contains("basalt_lab"));
+    soon("no rules are left", &|| !tables().contains("_lab"));
 }
 
 #[test]

@@ -1,23 +1,74 @@
 //! Access control lists (ACLs) and forwards of a bridge network, converted to rules for the host.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use basalt_model::acl::{Acl, Action, Defaults, Direction, Rule, RuleState, terms};
 use basalt_model::device::Logical;
-use basalt_model::network::Network;
 use basalt_model::network::balance::Transport;
-use basalt_model::{AclKey, ClusterState};
-use basalt_net::{AclPolicy, AclRule, Forward, Verdict};
+use basalt_model::network::{Network, cluster_ports};
+use basalt_model::{AclKey, AclName, ClusterState};
+use basalt_net::{AclPolicy, AclRule, Forward, NicAcl, Verdict};
 
-/// Returns the ACL policy of a network; `None` if the network has no ACLs.
-pub(crate) fn guard(state: &ClusterState, network: &Network) -> Option<AclPolicy> {
-    let (names, defaults) = network.acls();
-    resolved(state, network, &names, defaults)
+use super::filter::Interface;
+
+/// The policy of the interfaces that have these ACLs and defaults of their own.
+struct Resolved {
+    acls: Vec<AclName>,
+    defaults: Defaults,
+    policy: Option<Arc<AclPolicy>>,
+}
+
+/// The policies on one network. Each is resolved once, however many interfaces have it.
+pub(super) struct Policies<'a> {
+    state: &'a ClusterState,
+    network: &'a Network,
+    resolved: Vec<Resolved>,
+}
+
+impl<'a> Policies<'a> {
+    pub(super) fn new(state: &'a ClusterState, network: &'a Network) -> Self {
+        Policies { state, network, resolved: Vec::new() }
+    }
+
+    /// Returns the policy of the network; `None` if it has no ACLs.
+    pub(super) fn of_network(&mut self) -> Option<Arc<AclPolicy>> {
+        self.of(&Logical::default())
+    }
+
+    /// Returns the policies of those of these interfaces that are on the network, and have one.
+    pub(super) fn of_interfaces(&mut self, interfaces: &[Interface<'_>]) -> Vec<NicAcl> {
+        let mut all = Vec::new();
+        for interface in interfaces {
+            if interface.network.is(self.network)
+                && let Some(policy) = self.of(&interface.logical)
+            {
+                all.push(NicAcl {
+                    port: interface.port.clone(),
+                    mac: interface.mac,
+                    addresses: interface.addresses.clone(),
+                    routes: interface.logical.routes.clone(),
+                    policy,
+                });
+            }
+        }
+        all
+    }
+
+    fn of(&mut self, own: &Logical) -> Option<Arc<AclPolicy>> {
+        if let Some(known) = self.resolved.iter().find(|known| known.acls == own.acls && known.defaults == own.defaults)
+        {
+            return known.policy.clone();
+        }
+        let policy = of_nic(self.state, self.network, own).map(Arc::new);
+        self.resolved.push(Resolved { acls: own.acls.clone(), defaults: own.defaults, policy: policy.clone() });
+        policy
+    }
 }
 
 /// Returns the ACL policy of an interface, which replaces the network's: it has the ACLs of both, and the interface's
 /// defaults take precedence.
-pub(super) fn of_nic(state: &ClusterState, network: &Network, own: &Logical) -> Option<AclPolicy> {
+fn of_nic(state: &ClusterState, network: &Network, own: &Logical) -> Option<AclPolicy> {
     let (mut names, of_network) = network.acls();
     let of_nic = own.acls.iter().map(|name| network.beside(name.clone()));
     names.extend(of_nic.filter(|id| !network.acls().0.contains(id)));
@@ -63,11 +114,15 @@ fn rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRule> + use
     ingress.into_iter().chain(each(Direction::Egress, "egress", &acl.egress))
 }
 
-/// Returns all forwards of the network.
-pub(crate) fn forwards(network: &Network) -> Vec<Forward> {
+/// Returns all forwards of the network, without the ports that the cluster uses: it may have begun to use them later.
+pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> {
     let mut all = Vec::new();
     for forward in network.forwards.values() {
-        all.append(&mut runs(forward.listen, forward.mapped()));
+        let mut used = cluster_ports::all(state);
+        used.retain(|used| used.ip() == Some(forward.listen));
+        let mut mapped = forward.mapped();
+        mapped.retain(|(transport, port, ..)| !used.iter().any(|used| used.is_within(*transport, *port, *port)));
+        all.append(&mut runs(forward.listen, mapped));
         let rest = |target: IpAddr| Forward { listen: forward.listen, ports: None, target, port: None };
         all.extend(forward.default_target().map(rest));
     }
@@ -105,7 +160,7 @@ mod tests {
     use basalt_model::acl::Subject;
     use basalt_model::address_set::AddressSet;
     use basalt_model::network::{NetworkKind, balance};
-    use basalt_model::{AclName, Generation, NetworkName, SetName};
+    use basalt_model::{Generation, NetworkName, NodeId, SetName, testing};
 
     use super::*;
 
@@ -136,7 +191,11 @@ mod tests {
         };
         let mut network = network();
         network.forwards.insert(listen, forward);
-        let reported: Vec<_> = forwards(&network).into_iter().map(|f| (f.ports, f.port)).collect();
+        let mut state = ClusterState::default();
+        let mut member = testing::member(NodeId(1), "node1");
+        member.announced.cluster_address = "192.0.2.1:8444".into();
+        state.members.insert(member.id, member);
+        let reported: Vec<_> = forwards(&state, &network).into_iter().map(|f| (f.ports, f.port)).collect();
         let tcp = |first, last, to| (Some((Transport::Tcp, first, last)), to);
         assert_eq!(
             reported,
@@ -145,7 +204,8 @@ mod tests {
                 tcp(21, 21, Some(31)),
                 tcp(80, 80, Some(8080)),
                 tcp(90, 92, Some(8080)),
-                (Some((Transport::Udp, 1, 65535)), None),
+                (Some((Transport::Udp, 1, 8443)), None),
+                (Some((Transport::Udp, 8445, 65535)), None),
                 (None, None),
             ]
         );
@@ -173,10 +233,10 @@ mod tests {
         let acl = Acl { ingress, ..Acl::new(AclName::new("web").unwrap()) };
         state.acls.insert(acl.id(), acl);
         let mut network = network();
-        assert_eq!(guard(&state, &network), None);
+        assert_eq!(Policies::new(&state, &network).of_network(), None);
         network.config.insert("security.acls".into(), "web".into());
         network.config.insert("security.acls.default.egress.action".into(), "allow".into());
-        let guard = guard(&state, &network).unwrap();
+        let guard = Policies::new(&state, &network).of_network().unwrap();
         let logged: Vec<_> = guard.rules.iter().map(|rule| rule.verdict.logged.as_deref()).collect();
         assert_eq!(logged, [None, Some("web-ingress-2")]);
         assert_eq!((guard.ingress.action, guard.egress.action), (Action::Reject, Action::Allow));

@@ -1,15 +1,14 @@
-//! Rules for guest interfaces on bridges, from their device configuration: rate limits and filters per interface, and
-//! ACLs where traffic enters or leaves the bridge.
+//! Rules for guest interfaces on bridges, from their device configuration: rate limits and filters.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use basalt_model::device::{Device, Nic, Parent, Rates};
+use basalt_model::device::{Device, Logical, Nic, Parent, Rates};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind, eui64};
-use basalt_model::{ClusterState, Mac, NetworkName};
-use basalt_net::{HwAddr, IfName, NicAcl, PortRules, Source, Unbridged};
+use basalt_model::restriction::confinement;
+use basalt_model::{ClusterState, Mac};
+use basalt_net::{HwAddr, IfName, PortRules, Source, Unbridged};
 
-use super::acl;
 use crate::device::nic;
 
 /// Returns the rules for those interfaces of an instance that need any. On logical networks, the switch enforces them.
@@ -44,6 +43,12 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
     let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
     let guarded = logical.is_guarded();
     let filtered = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || guarded;
+    // ACLs need addresses only for what the host routes. On a LAN, the guest gets its addresses from others.
+    let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
+    let guarded = guarded && (is_addressed || device.addresses().next().is_some());
+    // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
+    let is_confined = confinement::of(state, &instance.project).is_some_and(|confined| confined.filters_addresses);
+    let filtered = filtered && !(is_confined && network.is_some() && filter.omitted().is_none());
     let source = filtered.then(|| Source {
         mac: mac.map(|mac| HwAddr(mac.0)),
         ipv4: (filter.ipv4 || guarded).then_some(ipv4),
@@ -63,22 +68,34 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
     Some(PortRules { name, rates, source, isolated: filter.isolated, unbridged })
 }
 
-/// Returns the interfaces of an instance that have ACLs of their own, with their networks.
-pub(super) fn guards(state: &ClusterState, instance: &Instance) -> Vec<(NetworkName, NicAcl)> {
-    let guard = |(name, device): &(String, Device)| {
+/// A guest interface on a managed bridge.
+pub(super) struct Interface<'a> {
+    pub(super) network: &'a Network,
+    /// Its end on the host.
+    pub(super) port: IfName,
+    pub(super) mac: HwAddr,
+    /// Without those that a member's DHCP server chooses.
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) logical: Logical,
+    /// Whether its instance has a proxy with `nat=true`.
+    pub(super) has_nat_proxy: bool,
+}
+
+/// Returns the interfaces of an instance on managed bridges. One without a MAC address is not in use yet.
+pub(super) fn interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Vec<Interface<'a>> {
+    let devices = state.parsed_devices(&instance.project, &instance.spec);
+    let has_nat_proxy = devices.iter().any(|(_, device)| matches!(device, Device::Proxy(proxy) if proxy.nat));
+    let interface = |(name, device): &(String, Device)| {
         let device = device.nic()?;
-        let logical = &device.logical;
         let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
-        let network = network.filter(|_| logical.is_guarded())?;
-        let guard = NicAcl {
+        Some(Interface {
+            network: network?,
             port: IfName::new(nic::host_interface(instance.id, name)).ok()?,
-            // Without a MAC address, the interface can neither send nor receive.
             mac: HwAddr(mac?.0),
             addresses: ipv4.into_iter().map(IpAddr::V4).chain(ipv6.into_iter().map(IpAddr::V6)).collect(),
-            routes: logical.routes.clone(),
-            policy: acl::of_nic(state, network, logical)?,
-        };
-        Some((network.name.clone(), guard))
+            logical: device.logical.clone(),
+            has_nat_proxy,
+        })
     };
-    state.parsed_devices(&instance.project, &instance.spec).iter().filter_map(guard).collect()
+    devices.iter().filter_map(interface).collect()
 }

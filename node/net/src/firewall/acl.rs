@@ -1,115 +1,242 @@
-//! Access control lists of a bridge: filter traffic between its guests and everything else, the host included.
+//! Access control lists of a bridge: filter the traffic of its guests, with each other, the host and everything else.
 //!
 //! ```text
-//! guest -> bridge -> host      input    \__ accept the host's own services, then acl_egress
-//! guest -> bridge -> elsewhere forward  /
-//! host, elsewhere -> bridge    output, forward: acl_ingress
-//! guest -> bridge -> guest     not routed: filtered only on a bridge that spans hosts, by the lists of interfaces
+//! guest -> host                 inet input      accept the host's own services, then egress
+//! host -> guest                 inet output     the same, then ingress
+//! routed by the host            inet forward    sent, then received
+//! between ports of the bridge   bridge forward  mark the frame with what only this family knows: its ports
+//!                               inet forward    sent, then received (through br_netfilter)
+//! multicast to a guest          bridge forward  the ingress rules, without connection tracking
 //! ```
 //!
-//! Interfaces with lists of their own are matched by their addresses, which [`crate::PortRules`] enforce. Their own
-//! chains replace the network's rules.
+//! Each policy has one set of chains, however many interfaces share it. Interfaces with a policy of their own are
+//! matched by their addresses, which [`crate::PortRules`] enforce. A host filters only for its own guests.
 //!
 //! Each chain accepts replies to allowed traffic, then applies the drop, reject and allow rules, in this order, then
 //! the default. Packets in a connection's original direction are checked against the rules one by one, so that a change
 //! also affects open connections. Replies pass while the connection has the mark set by an allow rule.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
 use ipnet::IpNet;
 
-use crate::table::{chain, hooked};
-use crate::{AclPolicy, AclRule, BridgeSpec, NicAcl, Verdict};
+use crate::table::{chain, hooked, set};
+use crate::{AclPolicy, AclRule, BridgeAcls, NicAcl, Verdict};
 
 /// The bit of the connection mark that lets replies pass. The other bits are left as they are.
 const ALLOWED: &str = "0x04000000";
+/// Bits of the packet mark, which a frame has only while it passes from one port of a bridge to another.
+const BRIDGED: u32 = 0x0100_0000;
+const FROM_GUEST: u32 = 0x0200_0000;
+const TO_GUEST: u32 = 0x0400_0000;
+/// The frame may be a flooded copy of one for somebody else, whose connection a rejection would end.
+const MAYBE_FLOODED: u32 = 0x0800_0000;
 /// Rate limit of each logging rule, so that a packet flood does not flood the log.
 const LOGGED: &str = "limit rate 10/second burst 50 packets";
+/// Neighbour discovery and multicast listener messages (RFC 4890, 4.4).
+const DISCOVERY: &str = "icmpv6 type { 130, 131, 132, 135, 136, 143 } accept";
+/// How guests get their addresses from servers on a LAN.
+const CONFIGURATION_REQUESTS: [&str; 2] =
+    ["udp dport { 67, 547 } udp sport { 68, 546 } accept", "icmpv6 type 133 accept"];
+const CONFIGURATION_REPLIES: [&str; 2] =
+    ["udp dport { 68, 546 } udp sport { 67, 547 } accept", "icmpv6 type 134 accept"];
+const MULTICAST: &str = "meta pkttype { broadcast, multicast }";
 
-/// All chains that apply the lists; none without any list.
-pub(crate) fn chains(spec: &BridgeSpec) -> Vec<String> {
-    let (bridge, nics) = (&spec.name, &spec.nic_acls);
-    if spec.acl.is_none() && nics.is_empty() {
-        return Vec::new();
+/// The chains of the tables in the families `inet` and `bridge`; none without any list.
+pub(crate) fn chains(acls: &BridgeAcls) -> [Vec<String>; 2] {
+    let policies = Policies::new(acls);
+    if policies.0.is_empty() {
+        return Default::default();
     }
-    let mut chains: Vec<String> = nics.iter().flat_map(nic_chains).collect();
-    let mut ingress: Vec<String> = nics.iter().flat_map(ingress_jumps).collect();
-    let mut egress: Vec<String> = nics.iter().map(egress_jump).collect();
-    if let Some(policy) = &spec.acl {
-        ingress.extend(rules(policy, Direction::Ingress, &policy.ingress));
-        egress.extend(rules(policy, Direction::Egress, &policy.egress));
+    [packet_chains(acls, &policies), frame_chains(acls, &policies)]
+}
+
+/// The distinct policies of a bridge. The position of each is in the names of its chains; the network's is the first.
+struct Policies<'a>(Vec<&'a Arc<AclPolicy>>);
+
+impl<'a> Policies<'a> {
+    fn new(acls: &'a BridgeAcls) -> Self {
+        let mut distinct = Vec::new();
+        for policy in acls.network.iter().chain(acls.interfaces.iter().map(|nic| &nic.policy)) {
+            if !distinct.contains(&policy) {
+                distinct.push(policy);
+            }
+        }
+        Policies(distinct)
     }
-    chains.extend([chain("acl_ingress", &ingress), chain("acl_egress", &egress)]);
+
+    /// The verdict that continues in the chain of this kind for an interface.
+    fn goto(&self, kind: &str, nic: &NicAcl) -> String {
+        let position = self.0.iter().take_while(|policy| ***policy != nic.policy).count();
+        format!("goto {kind}_{position}")
+    }
+}
+
+fn has_own_policy(acls: &BridgeAcls, nic: &NicAcl) -> bool {
+    acls.network.as_ref() != Some(&nic.policy)
+}
+
+fn has(bit: u32) -> String {
+    format!("meta mark and {bit:#010x} != 0")
+}
+
+fn lacks(bit: u32) -> String {
+    format!("meta mark and {bit:#010x} == 0")
+}
+
+fn mark(bit: u32) -> String {
+    format!("meta mark set meta mark or {bit:#010x}")
+}
+
+/// The rule that looks `field` up; none without entries. nft refuses a key that is there twice.
+fn verdict_map(field: &str, entries: impl Iterator<Item = (String, String)>) -> Option<String> {
+    let entries: BTreeMap<String, String> = entries.collect();
+    if entries.is_empty() {
+        return None;
+    }
+    Some(format!("{field} vmap {}", set(entries.iter().map(|(key, verdict)| format!("{key} : {verdict}")))))
+}
+
+fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+    let bridge = &acls.bridge;
+    // The same reply as from a closed port of the target.
+    let refuse =
+        [format!("{} drop", has(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
+    let mut chains = vec![chain("refuse", &refuse)];
+    for (position, policy) in policies.0.iter().enumerate() {
+        chains.push(chain(&format!("ingress_{position}"), &rules(policy, Direction::Ingress, &policy.ingress)));
+        chains.push(chain(&format!("egress_{position}"), &rules(policy, Direction::Egress, &policy.egress)));
+    }
+    chains.push(chain("by_sender", &by_sender(acls, policies)));
+    chains.push(chain("by_address", &by_address(acls, policies)));
     let input = [
         format!("iifname != \"{bridge}\" accept"),
         "udp dport { 53, 67, 547 } accept".into(),
         "tcp dport 53 accept".into(),
-        // Router and neighbour discovery, and multicast listener reports (RFC 4890, 4.4).
-        "icmpv6 type { 130, 131, 132, 133, 135, 136, 143 } accept".into(),
-        "jump acl_egress".into(),
+        DISCOVERY.into(),
+        "icmpv6 type 133 accept".into(),
+        "goto by_sender".into(),
     ];
     let output = [
         format!("oifname != \"{bridge}\" accept"),
         "udp sport { 53, 67, 547 } accept".into(),
         "tcp sport 53 accept".into(),
         "icmpv6 type { 130, 134, 135, 136, 143 } accept".into(),
-        "jump acl_ingress".into(),
+        "goto by_address".into(),
     ];
-    let forward = [
-        // Traffic between two ports of the bridge shows up here with br_netfilter.
-        format!("iifname \"{bridge}\" oifname \"{bridge}\" accept"),
-        format!("iifname \"{bridge}\" jump acl_egress"),
-        format!("oifname \"{bridge}\" jump acl_ingress"),
-    ];
-    chains.extend(hooked("acl_input", "filter hook input priority filter", &input));
-    chains.extend(hooked("acl_output", "filter hook output priority filter", &output));
-    chains.extend(hooked("acl_forward", "filter hook forward priority filter", &forward));
-    if spec.span.is_some() && !nics.is_empty() {
-        chains.extend(between_guests(spec));
-    }
+    chains.extend(hooked("input", "filter hook input priority filter", &input));
+    chains.extend(hooked("output", "filter hook output priority filter", &output));
+    // A packet must pass the lists of its sender and those of its receiver, and `accept` ends a base chain.
+    chains.extend(hooked("sent", "filter hook forward priority filter", &sent(acls)));
+    chains.extend(hooked("received", "filter hook forward priority filter + 1", &received(acls, policies)));
     chains
 }
 
-/// Applies the lists of interfaces to bridged traffic, wherever the other guest is. A packet must pass those of its sender
-/// and those of its receiver, and `accept` ends a base chain, so there are two.
-fn between_guests(spec: &BridgeSpec) -> Vec<String> {
-    let (bridge, nics) = (&spec.name, &spec.nic_acls);
-    let others = [
-        format!("iifname != \"{bridge}\" accept"),
-        format!("oifname != \"{bridge}\" accept"),
-        "icmpv6 type { 130, 131, 132, 135, 136, 143 } accept".into(),
+/// Chooses the egress rules.
+fn by_sender(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+    let own = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic));
+    let own = verdict_map("ether saddr", own.map(|nic| (nic.mac.to_string(), policies.goto("egress", nic))));
+    own.into_iter().chain(acls.network.as_ref().map(|_| "goto egress_0".to_owned())).collect()
+}
+
+/// Chooses the ingress rules for a packet that has no Ethernet header yet.
+fn by_address(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+    let own: Vec<&NicAcl> = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic)).collect();
+    let mut rules = Vec::new();
+    for (field, is_ipv4) in [("ip daddr", true), ("ip6 daddr", false)] {
+        let mut addresses = Vec::new();
+        let mut routes = Vec::new();
+        for nic in &own {
+            let verdict = policies.goto("ingress", nic);
+            for address in nic.addresses.iter().filter(|address| address.is_ipv4() == is_ipv4) {
+                addresses.push((address.to_string(), verdict.clone()));
+            }
+            for route in nic.routes.iter().filter(|route| route.addr().is_ipv4() == is_ipv4) {
+                routes.push(format!("{field} {route} {verdict}"));
+            }
+        }
+        rules.extend(verdict_map(field, addresses.into_iter()));
+        rules.append(&mut routes);
+    }
+    rules.extend(acls.network.as_ref().map(|_| "goto ingress_0".to_owned()));
+    rules
+}
+
+fn sent(acls: &BridgeAcls) -> Vec<String> {
+    let mut rules = vec![
+        format!("iifname != \"{}\" accept", acls.bridge),
+        format!("{} goto by_sender", lacks(BRIDGED)),
+        format!("{} accept", lacks(FROM_GUEST)),
+        DISCOVERY.into(),
     ];
-    let sent = others.iter().cloned().chain(nics.iter().map(egress_jump));
-    // Also by hardware address, as link-local addresses are not known.
-    let by_mac = nics.iter().map(|nic| format!("ether daddr {} goto acl_ingress_{}", nic.mac, nic.port));
-    let received = others.iter().cloned().chain(by_mac).chain(nics.iter().flat_map(ingress_jumps));
-    let both = [("acl_sent", sent.collect::<Vec<_>>()), ("acl_received", received.collect())];
-    both.iter().filter_map(|(name, rules)| hooked(name, "filter hook forward priority filter", rules)).collect()
+    rules.extend(CONFIGURATION_REQUESTS.map(String::from));
+    rules.push("goto by_sender".into());
+    rules
 }
 
-fn nic_chains(nic: &NicAcl) -> [String; 2] {
-    let (port, policy) = (&nic.port, &nic.policy);
-    [
-        chain(&format!("acl_ingress_{port}"), &rules(policy, Direction::Ingress, &policy.ingress)),
-        chain(&format!("acl_egress_{port}"), &rules(policy, Direction::Egress, &policy.egress)),
-    ]
+fn received(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+    let mut rules = vec![
+        format!("oifname != \"{}\" accept", acls.bridge),
+        format!("{} goto by_address", lacks(BRIDGED)),
+        format!("{} accept", lacks(TO_GUEST)),
+        DISCOVERY.into(),
+    ];
+    rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks(FROM_GUEST))));
+    let receivers = acls.interfaces.iter().map(|nic| (nic.mac.to_string(), policies.goto("ingress", nic)));
+    rules.extend(verdict_map("ether daddr", receivers));
+    rules.extend(acls.network.as_ref().map(|_| format!("{} goto ingress_0", mark(MAYBE_FLOODED))));
+    rules
 }
 
-fn ingress_jumps(nic: &NicAcl) -> Vec<String> {
-    let of = |family: &str, v4: bool| {
-        let all: Vec<String> = nic.addresses.iter().filter(|ip| ip.is_ipv4() == v4).map(ToString::to_string).collect();
-        (!all.is_empty()).then(|| format!("{family} daddr {{ {} }} goto acl_ingress_{}", all.join(", "), nic.port))
-    };
-    let routes = nic.routes.iter().map(|route| {
-        let family = if route.addr().is_ipv4() { "ip" } else { "ip6" };
-        format!("{family} daddr {route} goto acl_ingress_{}", nic.port)
+/// br_netfilter passes frames through the `inet` family at priority -1 of the forward hook.
+fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+    let port = |nic: &NicAcl| format!("\"{}\"", nic.port);
+    let mut chains = Vec::new();
+    let mut marks = vec![mark(BRIDGED)];
+    if !acls.interfaces.is_empty() {
+        let ports = set(acls.interfaces.iter().map(port));
+        for side in ["iifname", "oifname"] {
+            // br_netfilter ignores frames with a VLAN tag, and guests accept the tag 0 without being set up for it.
+            marks.push(format!("{side} {ports} ether type {{ 8021q, 8021ad }} drop"));
+        }
+        marks.push(format!("iifname {ports} {}", mark(FROM_GUEST)));
+        marks.push(format!("{MULTICAST} goto multicast"));
+        marks.push(format!("oifname {ports} {}", mark(TO_GUEST)));
+        for (position, policy) in policies.0.iter().enumerate() {
+            chains.push(chain(&format!("multicast_{position}"), &multicast_rules(policy)));
+        }
+        let mut multicast = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY.into()];
+        multicast.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks(FROM_GUEST))));
+        let receivers = acls.interfaces.iter().map(|nic| (port(nic), policies.goto("multicast", nic)));
+        multicast.extend(verdict_map("oifname", receivers));
+        chains.push(chain("multicast", &multicast));
+    }
+    let (own, shared): (Vec<&NicAcl>, Vec<&NicAcl>) = acls.interfaces.iter().partition(|nic| has_own_policy(acls, nic));
+    if !own.is_empty() && !shared.is_empty() {
+        // Interfaces without lists of their own have no address filter, and could pass for one with other rules.
+        let macs = set(own.iter().map(|nic| nic.mac));
+        let forged = format!("iifname {} ether saddr {macs} drop", set(shared.into_iter().map(port)));
+        chains.extend(hooked("forged", "filter hook prerouting priority -300", &[forged]));
+    }
+    let others = !(BRIDGED | FROM_GUEST | TO_GUEST | MAYBE_FLOODED);
+    let unmark = format!("meta mark set meta mark and {others:#010x}");
+    chains.extend(hooked("set_marks", "filter hook forward priority -100", &marks));
+    chains.extend(hooked("clear_marks", "filter hook forward priority 100", &[unmark]));
+    chains
+}
+
+/// The rules of one direction, in the order in which they apply.
+fn ordered(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
+    let mut sorted: Vec<&AclRule> = policy.rules.iter().filter(|rule| rule.direction == direction).collect();
+    sorted.sort_by_key(|rule| match rule.verdict.action {
+        Action::Drop => 0,
+        Action::Reject => 1,
+        Action::Allow | Action::AllowStateless => 2,
     });
-    of("ip", true).into_iter().chain(of("ip6", false)).chain(routes).collect()
-}
-
-fn egress_jump(nic: &NicAcl) -> String {
-    format!("ether saddr {} goto acl_egress_{}", nic.mac, nic.port)
+    sorted
 }
 
 fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<String> {
@@ -117,18 +244,28 @@ fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<Str
         format!("ct state related ct mark and {ALLOWED} != 0 accept"),
         format!("ct state established ct direction reply ct mark and {ALLOWED} != 0 accept"),
     ];
-    let mut sorted: Vec<&AclRule> = policy.rules.iter().filter(|rule| rule.direction == direction).collect();
-    sorted.sort_by_key(|rule| match rule.verdict.action {
-        Action::Drop => 0,
-        Action::Reject => 1,
-        Action::Allow | Action::AllowStateless => 2,
-    });
-    for rule in sorted {
+    for rule in ordered(policy, direction) {
         for condition in matches(&rule.terms) {
             lines.extend(verdict(&condition, &rule.verdict));
         }
     }
     lines.extend(verdict("", default));
+    lines
+}
+
+/// The ingress rules for broadcast and multicast. Such packets are never replies, never rejected and never TCP.
+fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
+    let statement = |verdict: &Verdict| match verdict.action {
+        Action::Allow | Action::AllowStateless => "accept",
+        Action::Drop | Action::Reject => "drop",
+    };
+    let mut lines = Vec::new();
+    for rule in ordered(policy, Direction::Ingress) {
+        if !matches!(rule.terms.protocol, Protocol::Tcp(..)) {
+            lines.extend(matches(&rule.terms).into_iter().map(|condition| condition + statement(&rule.verdict)));
+        }
+    }
+    lines.push(statement(&policy.ingress).to_owned());
     lines
 }
 
@@ -139,16 +276,12 @@ fn verdict(condition: &str, verdict: &Verdict) -> Vec<String> {
         let plain: String = prefix.chars().filter(|c| c.is_ascii_graphic() && *c != '"').take(100).collect();
         lines.push(format!("{condition}{LOGGED} log prefix \"{plain}: \" level info"));
     }
-    match verdict.action {
-        Action::Allow => lines.push(format!("{condition}ct mark set ct mark or {ALLOWED} accept")),
-        Action::AllowStateless => lines.push(format!("{condition}accept")),
-        Action::Drop => lines.push(format!("{condition}drop")),
-        Action::Reject => {
-            // The same reply as from a closed port of the target.
-            lines.push(format!("{condition}meta l4proto tcp reject with tcp reset"));
-            lines.push(format!("{condition}reject"));
-        }
-    }
+    lines.push(match verdict.action {
+        Action::Allow => format!("{condition}ct mark set ct mark or {ALLOWED} accept"),
+        Action::AllowStateless => format!("{condition}accept"),
+        Action::Drop => format!("{condition}drop"),
+        Action::Reject => format!("{condition}goto refuse"),
+    });
     lines
 }
 
@@ -182,8 +315,8 @@ fn matches(terms: &Terms) -> Vec<String> {
 }
 
 fn protocol(protocol: &Protocol) -> String {
-    let icmp = |family: &str, number: &str, word: &str, kind: Option<u8>, code: Option<u8>| match (kind, code) {
-        (None, _) => format!("meta nfproto {family} meta l4proto {number} "),
+    let icmp = |number: &str, word: &str, kind: Option<u8>, code: Option<u8>| match (kind, code) {
+        (None, _) => format!("meta l4proto {number} "),
         (Some(kind), None) => format!("{word} type {kind} "),
         (Some(kind), Some(code)) => format!("{word} type {kind} {word} code {code} "),
     };
@@ -199,8 +332,8 @@ fn protocol(protocol: &Protocol) -> String {
     };
     match protocol {
         Protocol::Any => String::new(),
-        Protocol::Icmp4(kind, code) => icmp("ipv4", "icmp", "icmp", *kind, *code),
-        Protocol::Icmp6(kind, code) => icmp("ipv6", "ipv6-icmp", "icmpv6", *kind, *code),
+        Protocol::Icmp4(kind, code) => icmp("icmp", "icmp", *kind, *code),
+        Protocol::Icmp6(kind, code) => icmp("ipv6-icmp", "icmpv6", *kind, *code),
         Protocol::Tcp(from, to) => ports("tcp", from, to),
         Protocol::Udp(from, to) => ports("udp", from, to),
     }

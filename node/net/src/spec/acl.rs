@@ -1,6 +1,7 @@
 //! Access control lists, as they apply on this host.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use basalt_model::acl::{Action, Direction, Terms};
 use ipnet::IpNet;
@@ -17,7 +18,17 @@ pub struct AclPolicy {
     pub egress: Verdict,
 }
 
-/// An interface with access lists of its own, in addition to those of the network.
+/// The access lists of one bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BridgeAcls {
+    pub bridge: IfName,
+    /// For everything on the bridge that has no policy of its own; `None` allows everything.
+    pub network: Option<Arc<AclPolicy>>,
+    /// All guest interfaces on this host that a policy applies to, be it their own or the network's.
+    pub interfaces: Vec<NicAcl>,
+}
+
+/// A guest interface with access lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NicAcl {
     /// The interface on the host.
@@ -26,7 +37,7 @@ pub struct NicAcl {
     pub addresses: Vec<IpAddr>,
     /// Subnets that are routed to it.
     pub routes: Vec<IpNet>,
-    pub policy: AclPolicy,
+    pub policy: Arc<AclPolicy>,
 }
 
 /// An action, and whether to log it.

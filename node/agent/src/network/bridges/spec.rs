@@ -9,13 +9,14 @@ use basalt_model::instance::{Instance, Intent};
 use basalt_model::keys::bridge;
 use basalt_model::network::check::values::{self, ExternalInterface};
 use basalt_model::network::{Network, eui64, port, tunnel};
+use basalt_model::restriction::confinement;
 use basalt_model::{NetworkName, NodeId, StateView};
 use basalt_net::{BridgeSpec, DnsName, ExternalPort, HwAddr, IfName, NatOrder, Span, StaticLease};
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
 use crate::device::nic::{HOST_PREFIX, host_interface};
-use crate::network::{acl, filter};
+use crate::network::acl;
 
 /// MTU of a bridge without `bridge.mtu`.
 const MTU: u32 = 1500;
@@ -85,10 +86,7 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     if mode != "managed" {
         spec.static_leases.iter_mut().for_each(|lease| lease.hostname = None);
     }
-    spec.acl = acl::guard(view, network);
-    let guards = view.living_on(me).flat_map(|instance| filter::guards(view, instance));
-    spec.nic_acls = guards.filter(|(on, _)| *on == network.name).map(|(_, guard)| guard).collect();
-    spec.forwards = acl::forwards(network);
+    spec.forwards = acl::forwards(view, network);
     Ok(spec)
 }
 
@@ -160,10 +158,15 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
             let Some(mac) = instance.spec.mac(&name, nic.mac).filter(|_| here) else { continue };
             let (hostname, subdomain) = (names.take(instance), names::subdomain(instance));
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
+            // Filters and other members know only the address that follows from the MAC address.
+            if bridge::IPV6_DHCP_STATEFUL.of(&network.config)
+                && !nic.filter.no_ipv6
+                && (network.spans() || confinement::of(view, &instance.project).is_some())
+            {
+                lease.ipv6 = lease.ipv6.or_else(|| eui64(network.subnet6()?, mac));
+            }
             if network.spans() {
                 lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|held| held.ipv4);
-                let stateful = network.subnet6().filter(|_| bridge::IPV6_DHCP_STATEFUL.of(&network.config));
-                lease.ipv6 = lease.ipv6.or_else(|| eui64(stateful.filter(|_| !nic.filter.no_ipv6)?, mac));
                 // dnsmasq compares each address with all others when it reloads. Only a restart ends a lease of IPv6.
                 if is_down(instance) && lease.ipv6.is_none() {
                     continue;
@@ -231,9 +234,9 @@ mod tests {
         ("raw.dnsmasq", "log-queries"),
     ];
 
-    /// Families of keys for users, zones, logical networks on the bridge, access lists and tunnels, which other code
-    /// reads.
-    const OTHERS: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.acls", "tunnel."];
+    /// Families of keys for users, zones, logical networks on the bridge, access lists, confinement and tunnels, which
+    /// other code reads.
+    const OTHERS: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.", "tunnel."];
 
     fn bridge_with(config: &[(&str, &str)]) -> BridgeSpec {
         let lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);

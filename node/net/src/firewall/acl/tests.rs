@@ -22,7 +22,7 @@ fn each_match_has_one_address_family() {
     let of = |sources: &[&str], destinations: &[&str], protocol| matches(&terms(sources, destinations, protocol));
     assert_eq!(of(&[], &[], Protocol::Any), [""]);
     assert_eq!(of(&[], &[], Protocol::Tcp(vec![], vec![])), ["meta l4proto tcp "]);
-    assert_eq!(of(&[], &[], Protocol::Icmp4(None, None)), ["meta nfproto ipv4 meta l4proto icmp "]);
+    assert_eq!(of(&[], &[], Protocol::Icmp4(None, None)), ["meta l4proto icmp "]);
     assert_eq!(of(&[], &[], Protocol::Icmp6(Some(128), Some(0))), ["icmpv6 type 128 icmpv6 code 0 "]);
     assert_eq!(
         of(
@@ -67,8 +67,7 @@ fn deny_rules_come_before_allow_rules() {
         rules(&policy, Direction::Ingress, &policy.ingress)[2..],
         [
             "tcp dport { 4 } drop",
-            "tcp dport { 3 } meta l4proto tcp reject with tcp reset",
-            "tcp dport { 3 } reject",
+            "tcp dport { 3 } goto refuse",
             "tcp dport { 1 } ct mark set ct mark or 0x04000000 accept",
             "tcp dport { 2 } accept",
             "limit rate 10/second burst 50 packets log prefix \"webin: \" level info",
@@ -82,30 +81,27 @@ fn deny_rules_come_before_allow_rules() {
 }
 
 #[test]
-fn interfaces_with_lists_have_their_own_chains() {
-    let spec = BridgeSpec::new(IfName::new("br0").unwrap());
-    assert_eq!(chains(&spec), Vec::<String>::new());
-    let policy = AclPolicy { rules: Vec::new(), ingress: plain(Action::Drop), egress: plain(Action::Reject) };
-    let nic = NicAcl {
-        port: IfName::new("v0").unwrap(),
-        mac: HwAddr([2, 0, 0, 0, 0, 1]),
-        addresses: vec!["10.0.0.9".parse().unwrap(), "fd42::9".parse().unwrap()],
-        routes: Vec::new(),
-        policy,
+fn interfaces_with_the_same_policy_share_its_chains() {
+    let mut acls = BridgeAcls { bridge: IfName::new("br0").unwrap(), network: None, interfaces: Vec::new() };
+    assert!(chains(&acls).iter().all(Vec::is_empty));
+    let rule = |port| AclRule {
+        direction: Direction::Ingress,
+        verdict: plain(Action::Allow),
+        terms: terms(&[], &[], Protocol::Tcp(vec![], vec![(port, port)])),
     };
-    let all = chains(&BridgeSpec { nic_acls: vec![nic], ..spec }).join("");
-    let ingress = "\
-\tchain acl_ingress {
-\t\tip daddr { 10.0.0.9 } goto acl_ingress_v0
-\t\tip6 daddr { fd42::9 } goto acl_ingress_v0
-\t}
-\tchain acl_egress {
-\t\tether saddr 02:00:00:00:00:01 goto acl_egress_v0
-\t}
-";
-    assert!(all.contains(ingress), "other interfaces are not filtered: {all}");
-    assert!(
-        all.find("chain acl_ingress_v0") < all.find("chain acl_ingress {"),
-        "a chain must be defined before it is used"
-    );
+    for number in 1..=50 {
+        let ingress = plain(if number == 50 { Action::Reject } else { Action::Drop });
+        acls.interfaces.push(NicAcl {
+            port: IfName::new(format!("v{number}")).unwrap(),
+            mac: HwAddr([2, 0, 0, 0, 0, number]),
+            addresses: vec![[10, 0, 0, number].into()],
+            routes: Vec::new(),
+            policy: Arc::new(AclPolicy { rules: (1..=100).map(rule).collect(), ingress, egress: plain(Action::Allow) }),
+        });
+    }
+    let text = chains(&acls).concat().concat();
+    assert_eq!(text.matches("tcp dport { 77 }").count(), 2);
+    for entry in ["10.0.0.49 : goto ingress_0", "10.0.0.50 : goto ingress_1", "02:00:00:00:00:32 : goto egress_1"] {
+        assert!(text.contains(entry), "{entry} in {text}");
+    }
 }

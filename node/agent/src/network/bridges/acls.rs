@@ -1,0 +1,104 @@
+//! Keeps the ACLs of the bridges current.
+//!
+//! One load applies a change to all interfaces of a bridge. A guest waits for it only if its own rules have changed.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use basalt_model::instance::Instance;
+use basalt_model::network::Network;
+use basalt_model::{NetworkName, NodeId, StateView};
+use basalt_net::{BridgeAcls, IfName};
+use basalt_runtime::chain;
+
+use super::{Networks, defined_bridges};
+use crate::Context;
+use crate::network::acl::Policies;
+use crate::network::filter::{self, Interface};
+
+#[derive(Debug, Default)]
+pub(super) struct Acls {
+    /// Locked from reading the state until the host matches it, so that the latest rules win.
+    loading: tokio::sync::Mutex<()>,
+    applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
+}
+
+impl Acls {
+    pub(super) fn applied(&self) -> MutexGuard<'_, BTreeMap<NetworkName, Arc<BridgeAcls>>> {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn are_applied(&self, network: &Network, wanted: &BridgeAcls) -> bool {
+        self.applied().get(&network.name).is_some_and(|applied| **applied == *wanted)
+    }
+
+    /// Whether these interfaces have the rules on a network that they should have.
+    fn cover(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
+        let wanted = Policies::new(view, network).of_interfaces(interfaces);
+        let Some(applied) = self.applied().get(&network.name).cloned() else { return wanted.is_empty() };
+        applied.interfaces.iter().filter(|nic| interfaces.iter().any(|own| own.port == nic.port)).eq(&wanted)
+    }
+}
+
+/// Returns the interfaces of the instances on this member, and of those that are moving here.
+pub(super) fn interfaces_here(view: &StateView, me: NodeId) -> Vec<Interface<'_>> {
+    view.concerning(me).flat_map(|instance| filter::interfaces(view, instance)).collect()
+}
+
+fn wanted(view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> Result<BridgeAcls, String> {
+    let bridge = IfName::new(network.name.as_str()).map_err(|error| chain(&error))?;
+    let mut policies = Policies::new(view, network);
+    Ok(BridgeAcls { bridge, network: policies.of_network(), interfaces: policies.of_interfaces(interfaces) })
+}
+
+impl Networks {
+    /// Makes sure that the ACLs of an instance's interfaces are in effect, including those of their networks.
+    pub(crate) async fn guard(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+        if !ctx.host_network {
+            return Ok(());
+        }
+        let interfaces = filter::interfaces(view, instance);
+        for network in defined_bridges(view) {
+            let is_used = interfaces.iter().any(|interface| interface.network.is(network));
+            if !is_used || self.acls.cover(view, network, &interfaces) {
+                continue;
+            }
+            let _one = self.acls.loading.lock().await;
+            // All instances of a profile come here at once, and the first loads the rules for all.
+            if !self.acls.cover(view, network, &interfaces) {
+                self.load_acls(ctx, network).await.map_err(|why| format!("network {}: {why}", network.name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the ACLs of a bridge to the latest state, and repairs what other programs have changed.
+    pub(super) async fn ensure_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
+        let _one = self.acls.loading.lock().await;
+        self.load_acls(ctx, network).await
+    }
+
+    /// Loads the ACLs that differ from those applied last.
+    pub(super) async fn follow_acls(&self, ctx: &Context, view: &StateView, interfaces: &[Interface<'_>]) {
+        for network in defined_bridges(view) {
+            if wanted(view, network, interfaces).is_ok_and(|wanted| !self.acls.are_applied(network, &wanted)) {
+                // A failure is logged, and the next pass tries again.
+                let _ = self.ensure_acls(ctx, network).await;
+            }
+        }
+    }
+
+    async fn load_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
+        let view = ctx.cluster.view();
+        let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
+        let wanted = wanted(&view, network, &interfaces_here(&view, ctx.me))?;
+        if let Err(error) = self.host.ensure_acls(&wanted).await {
+            let why = chain(&error);
+            tracing::warn!(network = %network.name, why, "cannot apply the ACLs of the network; trying again");
+            self.acls.applied().remove(&network.name);
+            return Err(why);
+        }
+        self.acls.applied().insert(network.name.clone(), Arc::new(wanted));
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! Loads the access lists of bridges.
+//!
+//! They can have thousands of rules. So they have tables and a lock of their own, and a guest without lists never waits
+//! for them.
+
+use basalt_runtime::Invocation;
+
+use super::{Host, failed, find};
+use crate::firewall::acl;
+use crate::state::State;
+use crate::table::Table;
+use crate::{BridgeAcls, Error, IfName, netlink, sysctl};
+
+const FAMILIES: [&str; 2] = ["inet", "bridge"];
+
+impl Host {
+    /// Applies the access lists of a bridge, which need not exist yet.
+    pub async fn ensure_acls(&self, acls: &BridgeAcls) -> Result<(), Error> {
+        let _one = self.acl_changes.lock().await;
+        let bridge = &acls.bridge;
+        for (family, chains) in FAMILIES.into_iter().zip(acl::chains(acls)) {
+            let state = State::of_acls(&self.state_dir, bridge).part(family);
+            if !chains.is_empty() {
+                state.create()?;
+            }
+            table(family, &state, bridge).ensure(&*self.runner, &chains).await?;
+        }
+        match find(bridge).await? {
+            Some(link) if self.owns(&State::new(&self.state_dir, bridge), &link) => self.filter_bridged(bridge).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(super) async fn remove_acls(&self, bridge: &IfName) -> Result<(), Error> {
+        let _one = self.acl_changes.lock().await;
+        let state = State::of_acls(&self.state_dir, bridge);
+        for family in FAMILIES {
+            table(family, &state.part(family), bridge).ensure(&*self.runner, &[]).await?;
+        }
+        state.remove()
+    }
+
+    /// Makes the access lists of an existing bridge, if it has any, see the traffic between its ports.
+    pub(super) async fn filter_bridged(&self, bridge: &IfName) -> Result<(), Error> {
+        let [family, _] = FAMILIES;
+        if table(family, &State::of_acls(&self.state_dir, bridge).part(family), bridge).loaded()?.is_none() {
+            return Ok(());
+        }
+        self.enable_br_netfilter(bridge).await
+    }
+
+    /// Passes the traffic between the ports of a bridge through the rules for routed traffic.
+    pub(super) async fn enable_br_netfilter(&self, bridge: &IfName) -> Result<(), Error> {
+        if !sysctl::can_filter_bridged() {
+            let loaded = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
+            let mistake =
+                "ACLs and restricted projects need the kernel module br_netfilter: install and load it".to_owned();
+            loaded.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
+            sysctl::spare_other_bridges(bridge);
+        }
+        netlink::filter_bridged(bridge).await.map_err(failed(bridge, "filter the traffic between its ports"))
+    }
+}
+
+fn table<'a>(family: &'static str, state: &'a State, bridge: &'a IfName) -> Table<'a> {
+    Table { family, name: format!("basalt__acl_{bridge}"), state, of: bridge }
+}
