@@ -1,8 +1,8 @@
 //! Network forwards of a bridge: traffic to an address of this host is sent to guests.
 //!
 //! The rules only match while the address is one of this host's. So every host can load the same rules; they take
-//! effect where the address is, and move with it. A guest can reach its neighbours through them, but itself only where
-//! br_netfilter is off: a bridge does not send a frame back out of the port that it came from.
+//! effect where the address is, and move with it. [`crate::Relay`] carries the traffic to guests of other hosts, and
+//! [`crate::Hairpin`] lets a guest reach itself.
 
 use std::net::IpAddr;
 
@@ -10,11 +10,21 @@ use crate::{BridgeSpec, Forward};
 
 /// Destination NAT rules, for incoming packets and for those of the host itself.
 pub(crate) fn rules(spec: &BridgeSpec) -> Vec<String> {
-    let (with_ports, rest): (Vec<&Forward>, Vec<&Forward>) = spec.forwards.iter().partition(|f| f.ports.is_some());
-    with_ports.into_iter().chain(rest).map(rule).collect()
+    in_order(&spec.forwards).map(rule).collect()
+}
+
+/// Forwards with ports come before those that take all other ports.
+pub(crate) fn in_order(forwards: &[Forward]) -> impl Iterator<Item = &Forward> {
+    let with_ports = forwards.iter().filter(|forward| forward.ports.is_some());
+    with_ports.chain(forwards.iter().filter(|forward| forward.ports.is_none()))
 }
 
 pub(crate) fn rule(forward: &Forward) -> String {
+    rule_if(forward, "fib daddr type local ")
+}
+
+/// `condition` is empty or ends in a space.
+pub(crate) fn rule_if(forward: &Forward, condition: &str) -> String {
     let family = if forward.listen.is_ipv4() { "ip" } else { "ip6" };
     let ports = match forward.ports {
         None => String::new(),
@@ -26,7 +36,7 @@ pub(crate) fn rule(forward: &Forward) -> String {
         (IpAddr::V4(ip), Some(port)) => format!("{ip}:{port}"),
         (IpAddr::V6(ip), Some(port)) => format!("[{ip}]:{port}"),
     };
-    format!("{family} daddr {} fib daddr type local {ports}dnat {family} to {target}", forward.listen)
+    format!("{family} daddr {} {condition}{ports}dnat {family} to {target}", forward.listen)
 }
 
 /// Source NAT for guests that are forwarded to a neighbour: the reply must come from the address they contacted.

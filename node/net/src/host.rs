@@ -4,7 +4,11 @@
 //! firewall, dnsmasq, external interfaces, tunnels, routes, the tunnel to other members. `remove_bridge`: dnsmasq, firewall, external interfaces,
 //! tunnels, link, state directory. Changes are made one at a time.
 
+mod acls;
+mod announce;
+mod confiner;
 mod external;
+mod hairpin;
 mod routes;
 mod span;
 mod tunnels;
@@ -28,7 +32,9 @@ use crate::{
     ports, proxy_nat, sysctl,
 };
 
-pub use span::Assignment;
+pub use confiner::Confiner;
+pub use hairpin::Hairpin;
+pub use span::{Assignment, Relay};
 
 const MAC: &str = "mac";
 /// Longest interface alias that the kernel accepts, in bytes.
@@ -41,6 +47,7 @@ pub struct Host {
     state_dir: PathBuf,
     alias: String,
     changes: Mutex<()>,
+    acl_changes: Mutex<()>,
     spans: span::Memory,
 }
 
@@ -51,7 +58,14 @@ impl Host {
         // dnsmasq does not stay in our working directory.
         let state_dir = std::path::absolute(&state_dir).unwrap_or(state_dir);
         let alias = alias(&state_dir);
-        Self { runner, state_dir, alias, changes: Mutex::new(()), spans: span::Memory::default() }
+        Self {
+            runner,
+            state_dir,
+            alias,
+            changes: Mutex::new(()),
+            acl_changes: Mutex::new(()),
+            spans: span::Memory::default(),
+        }
     }
 
     /// Brings the bridge to the state in the specification, changing only what differs. After [`Error::Partial`], the
@@ -65,6 +79,7 @@ impl Host {
             self.release_span(&state, &spec.name).await?;
         }
         let link = self.ensure_link(&state, spec).await?;
+        let filtered = self.filter_bridged(&spec.name).await;
         sysctl::apply(spec)?;
         ensure_addresses(&link, spec).await?;
         firewall::ensure(&*self.runner, &state, spec).await?;
@@ -74,7 +89,7 @@ impl Host {
         let tunnels = tunnels::ensure(&state, &link, spec).await;
         let routes = routes::ensure(&state, &link, spec).await;
         self.ensure_span(&state, &link, spec).await;
-        lines.and(ports).and(tunnels).and(routes).map_err(|error| match error {
+        filtered.and(lines).and(ports).and(tunnels).and(routes).map_err(|error| match error {
             Error::Partial { .. } => error,
             other => Error::Partial { bridge: spec.name.clone(), mistake: basalt_runtime::chain(&other) },
         })
@@ -121,6 +136,7 @@ impl Host {
             info!(bridge = %name, "removing");
             netlink::delete(link.index).await.map_err(failed(name, "delete it"))?;
         }
+        self.remove_acls(name).await?;
         state.remove()
     }
 

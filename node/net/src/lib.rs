@@ -4,11 +4,14 @@
 //! BridgeSpec --ensure_bridge--> bridge link, addresses   (rtnetlink)
 //!                               ports, tunnels, routes   (the same)
 //!                               forwarding sysctls       (/proc/sys/net)
-//!                               table inet basalt_NAME   (nft -f -, one transaction: NAT, ACLs, forwards)
+//!                               table inet basalt_NAME   (nft -f -, one transaction: NAT, forwards)
 //!                               tables basalt_vx_NAME    (what may enter and leave the tunnel between the members)
 //!                               dnsmasq                  (outlives the agent)
+//! BridgeAcls --ensure_acls---->  tables basalt__acl_NAME   (access lists, under a lock of their own)
+//! Relay      --ensure_relay--->  link bsx0, table inet basalt__relay (forwards to guests of other members)
 //! PortRules  --ensure_ports--->  table bridge basalt_ports (what guests may send and receive)
 //!                               table inet basalt__direct (the same without a bridge)
+//! Policy     --Confiner------->  tables basalt__tenants    (what the guests of restricted projects may reach)
 //! Translation --ensure_translations--> table inet basalt__proxies (ports of this host that lead to guests)
 //! state_dir/NAME/               marker, leases, static hosts, what was loaded last
 //! ```
@@ -25,6 +28,7 @@
 //! [`TableChanges`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
 //! have one.
 
+pub mod confinement;
 pub mod dns;
 mod dnsmasq;
 mod error;
@@ -35,6 +39,7 @@ mod host;
 mod name;
 mod netlink;
 mod netns;
+mod packet;
 mod ports;
 mod proxy_nat;
 mod rates;
@@ -46,13 +51,16 @@ mod table_changes;
 mod unbridged;
 
 pub use dnsmasq::lease::Lease;
+pub use dnsmasq::reserved::{AddressPool, Reservations};
 pub use error::Error;
-pub use host::{Assignment, Host};
+pub use host::{Assignment, Confiner, Hairpin, Host, Relay};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;
 pub use ports::{PortRules, Source};
 pub use proxy_nat::Translation;
-pub use spec::{AclPolicy, AclRule, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict};
+pub use spec::{
+    AclPolicy, AclRule, BridgeAcls, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict,
+};
 pub use table_changes::TableChanges;
 pub use unbridged::Unbridged;

@@ -4,6 +4,7 @@
 //! always that of the calling thread. A link that vanishes while it is listed or changed is not an error.
 
 pub(crate) mod fdb;
+pub(crate) mod marked;
 pub(crate) mod routes;
 pub(crate) mod tunnels;
 mod vlans;
@@ -16,7 +17,9 @@ use futures_util::{Stream, TryStreamExt};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage};
-use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVlan};
+use rtnetlink::{
+    AddressMessageBuilder, Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVlan,
+};
 use tokio::time::{Instant, timeout};
 
 use crate::{HwAddr, IfName};
@@ -163,6 +166,23 @@ pub(crate) async fn create_bridge(name: &IfName, mac: HwAddr) -> io::Result<()> 
 pub(crate) async fn filter_bridged(name: &IfName) -> io::Result<()> {
     let message = LinkBridge::new(name.as_str()).nf_call_iptables(true).nf_call_ip6tables(true).build();
     with(async |handle| handle.link().change(message).execute().await).await
+}
+
+/// Sets whether a bridge may send a frame back out of this port. Succeeds if the link does not exist.
+pub(crate) async fn set_hairpin(port: u32, is_on: bool) -> io::Result<()> {
+    let message = LinkBridgePort::new(port).hairpin(is_on).build();
+    match with(async |handle| handle.link().set_port(message).execute().await).await {
+        Err(error) if is_no_device(&error) => Ok(()),
+        other => other,
+    }
+}
+
+/// Forgets the hardware address of a neighbour; succeeds if none is known.
+pub(crate) async fn forget_neighbour(index: u32, address: IpAddr) -> io::Result<()> {
+    match with(async |handle| handle.neighbour().del_neigh(index, address).execute().await).await {
+        Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => Ok(()),
+        other => other,
+    }
 }
 
 pub(crate) async fn create_pair(one: &IfName, other: &IfName) -> io::Result<()> {

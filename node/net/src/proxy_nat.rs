@@ -5,8 +5,7 @@
 //!   inward, inward_own   destination NAT, for incoming packets and for those of the host itself
 //!   back                 source NAT for clients next to the guest: its answers must come back through the host
 //! ```
-//! They share one table: they come and go with guests, which may be on no bridge of ours. As with forwards, a guest can
-//! use its own proxy only where br_netfilter is off.
+//! They share one table: they come and go with guests, which may be on no bridge of ours.
 
 use std::collections::BTreeSet;
 

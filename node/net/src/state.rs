@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{ignore_missing, spawn_blocking};
 
 use crate::{Error, IfName};
 
@@ -30,6 +30,36 @@ impl State {
     /// The same for the rules of proxies.
     pub(crate) fn of_proxies(root: &Path) -> Self {
         Self { dir: root.join(".proxies") }
+    }
+
+    /// The same for the access lists of a bridge. They are loaded before the bridge is known to be ours.
+    pub(crate) fn of_acls(root: &Path, bridge: &IfName) -> Self {
+        Self { dir: root.join(".acls").join(bridge.as_str()) }
+    }
+
+    /// The same for the relay between members.
+    pub(crate) fn of_relay(root: &Path) -> Self {
+        Self { dir: root.join(".relay") }
+    }
+
+    /// The same for the ports in hairpin mode.
+    pub(crate) fn of_hairpins(root: &Path) -> Self {
+        Self { dir: root.join(".hairpins") }
+    }
+
+    /// The same for the confinement of restricted projects.
+    pub(crate) fn of_tenants(root: &Path) -> Self {
+        Self { dir: root.join(".tenants") }
+    }
+
+    /// Uses the directory on a thread that may block.
+    pub(crate) async fn in_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&State) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let state = self.clone();
+        let done = spawn_blocking("network state", move || work(&state)).await;
+        done.map_err(|panicked| self.error("use", &self.dir, io::Error::other(panicked)))?
     }
 
     /// A directory within this one.

@@ -22,6 +22,11 @@ pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     } else {
         prefer(bridge, &own("disable_ipv6"), "1");
     }
+    // By default, Linux answers ARP for all of its addresses on every interface. On a LAN that the host is on anyway,
+    // others would then send its traffic to this bridge, where the rules of the tunnels drop it.
+    if spec.ipv4.is_none() || !spec.external.is_empty() {
+        prefer(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
+    }
     if spec.ipv4.is_some() && spec.ipv4_routing {
         require(bridge, "ipv4/ip_forward", "1")?;
     }
@@ -40,6 +45,13 @@ pub(crate) fn answer_for_others(interface: &IfName) {
 /// Keeps the host from sending anything of its own through a port of a bridge.
 pub(crate) fn silence(port: &IfName) {
     prefer(port, &format!("ipv6/conf/{port}/disable_ipv6"), "1");
+}
+
+/// Prepares the relay between members. Its packets have the addresses of clients and guests, which are routed
+/// elsewhere.
+pub(crate) fn prepare_relay(relay: &IfName, has_ipv6: bool) {
+    prefer(relay, &format!("ipv4/conf/{relay}/rp_filter"), "2");
+    prefer(relay, &format!("ipv6/conf/{relay}/disable_ipv6"), if has_ipv6 { "0" } else { "1" });
 }
 
 /// Whether the kernel can pass bridged packets through the rules for routed ones (`br_netfilter`).

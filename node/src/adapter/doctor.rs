@@ -50,6 +50,21 @@ impl NodeDoctor {
         Some(blocked?.into_iter().map(finding).collect())
     }
 
+    /// Sends a packet through the tunnel to each other member.
+    async fn broken_tunnels(&self, view: &StateView) -> Option<Finding> {
+        let me = self.backup_targets.cluster.standing().me;
+        let silent = match self.networks.unreachable_members(view, me).await {
+            Ok(silent) if silent.is_empty() => return None,
+            Ok(silent) => silent,
+            Err(why) => return Some(Finding::new(ERROR, "networks", why, "see `journalctl -u basaltd`")),
+        };
+        let names: Vec<&str> = silent.iter().filter_map(|id| Some(view.members.get(id)?.name.as_str())).collect();
+        let what = format!("test packets through the tunnel to {} get no answer", names.join(", "));
+        let remedy = "allow UDP port 8444 between the members, for packets of the full MTU. If a host has two \
+                      interfaces on their LAN, set net.ipv4.conf.all.arp_ignore=1 on it: see networks.md";
+        Some(Finding::new(ERROR, "networks", what, remedy))
+    }
+
     async fn backup_keys(&self, view: &StateView) -> Vec<Finding> {
         let me = self.backup_targets.cluster.standing().me;
         let mut found = Vec::new();
@@ -69,11 +84,11 @@ impl NodeDoctor {
 impl Doctor for NodeDoctor {
     async fn examine(&self, view: &StateView, facts: &HostFacts) -> Checkup {
         let host = examine_host(&self.state_dir, facts.clone(), view.initialised());
-        let (mut checkup, obstacles, keys) =
-            tokio::join!(host, self.obstacles(), timeout(DEADLINE, self.backup_keys(view)));
+        let (mut checkup, obstacles, tunnels, keys) =
+            tokio::join!(host, self.obstacles(), self.broken_tunnels(view), timeout(DEADLINE, self.backup_keys(view)));
         if let Some(found) = obstacles {
             checkup.add("firewall", []);
-            checkup.add("networks", found);
+            checkup.add("networks", found.into_iter().chain(tunnels));
         }
         checkup.findings.extend(keys.unwrap_or_else(|_| {
             let what = "the keys and logins of backup targets cannot be read in time";

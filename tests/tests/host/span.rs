@@ -15,12 +15,14 @@ type Row = (&'static str, fn(&Testbed));
 fn the_default_network_spans_the_cluster() {
     require!(facility::containers());
     let bed = cluster(3, "dir");
-    let rows: [Row; 10] = [
+    let rows: [Row; 12] = [
         ("names, addresses, large packets and NAT", connects),
         ("names in a project, and with a second interface", names),
         ("only members reach the tunnel", only_members_reach_the_tunnel),
         ("ACLs and filters without fixed addresses", filters),
         ("an address passes to another instance", reassigns),
+        ("an instance is created again with its address", recreates),
+        ("forwards follow their target", forwards),
         ("doctor finds a blocked tunnel", finds_a_blocked_tunnel),
         ("moves", follows_moves),
         ("routes, and an interface without addresses", routes),
@@ -232,6 +234,73 @@ fn reassigns(bed: &Testbed) {
     soon("the table of a saved ruleset is removed", has_no_rules);
 }
 
+fn recreates(bed: &Testbed) {
+    let subnet = run(bed, "network get basaltbr0 ipv4.address");
+    let fixed = format!("{}.210", subnet.rsplit_once('.').unwrap().0);
+    let first = &bed.nodes[0];
+    for _ in 0..2 {
+        run(bed, &format!("launch busybox again --target {} -d eth0,ipv4.address={fixed}", first.name));
+        assert_eq!(address(&first.api(), "again"), fixed);
+        let ping = format!("ping -c 1 -W 3 {fixed}");
+        assert!(does(bed, "a", &ping) && does(bed, "c", &ping));
+        on(first, &format!("busybox {ping}"));
+        run(bed, "delete --force again");
+    }
+}
+
+/// The first member has the listen address.
+fn forwards(bed: &Testbed) {
+    let [first, second, third] = &bed.nodes[..] else { panic!("three nodes") };
+    let api = first.api();
+    launch(&api, "web", Some(&second.name), &Value::Null);
+    let listen = [first.address.to_string(), "2001:db8:77::1".to_owned()];
+    for (listen, target) in listen.iter().zip(leases(bed, "web")) {
+        run(bed, &format!("network forward create basaltbr0 {listen}"));
+        run(bed, &format!("network forward port add basaltbr0 {listen} tcp 8000 {target} 80"));
+    }
+    let fetch = |to: &str| format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 1 {to} 8000 2>&1 || true");
+    let fetches = |namespace: &str, to: &str| within(namespace, &fetch(to)).contains("<h1>web</h1>");
+    let outside = format!("/run/netns/{}", bed.fabric.netns());
+    let guest = |name: &str| format!("/proc/{}/ns/net", pid(&api, name));
+    let works_from_everywhere = || {
+        soon("it works from outside", || fetches(&outside, &listen[0]));
+        for node in &bed.nodes {
+            soon(&format!("it works from {}", node.name), || {
+                fetches(&format!("/run/netns/{}", node.netns), &listen[0])
+            });
+        }
+        for name in ["a", "b", "web"] {
+            for to in &listen {
+                soon(&format!("{to} works from {name}"), || fetches(&guest(name), to));
+            }
+        }
+    };
+    works_from_everywhere();
+    run(bed, &format!("move web --target {}", third.name));
+    works_from_everywhere();
+
+    // The ACL of the target sees the address of the client.
+    let ingress = json!([{"action": "allow", "source": bed.fabric.gateway().to_string()}]);
+    api.run("POST", "/1.0/network-acls", &json!({"name": "office", "ingress": ingress})).unwrap();
+    run(bed, "config device override web eth0 security.acls=office");
+    soon("the ACL keeps a out", || !fetches(&guest("a"), &listen[0]));
+    assert!(fetches(&outside, &listen[0]));
+
+    // A member applies the ACL of the network only to its own guests: the ACL of web lets the office in, and a too.
+    run(bed, &format!("network acl rule add office ingress action=allow source={}", address(&api, "a")));
+    run(bed, "network acl create closed");
+    run(bed, "network set basaltbr0 security.acls=closed security.acls.default.egress.action=allow");
+    assert!(!pings(bed, "a", &address(&api, "b")));
+    assert!(pings(bed, "a", &address(&api, "web")) && fetches(&outside, &listen[0]));
+    run(bed, "network set basaltbr0 security.acls= security.acls.default.egress.action=");
+
+    for listen in &listen {
+        run(bed, &format!("network forward delete basaltbr0 {listen}"));
+    }
+    assert!(!on(first, "ip rule; ip -6 rule").contains("fwmark"));
+    run(bed, "delete --force web");
+}
+
 fn finds_a_blocked_tunnel(bed: &Testbed) {
     let second = &bed.nodes[1];
     let report =
@@ -240,6 +309,12 @@ fn finds_a_blocked_tunnel(bed: &Testbed) {
     soon("doctor names the port", || report().contains("open UDP port 8444"));
     on(second, "nft delete table inet own");
     soon("the finding is gone", || !report().contains("open UDP port 8444"));
+    assert!(!report().contains("test packets"));
+    // Like a firewall between the hosts, this rule is not among those that a member evaluates.
+    let third = &bed.nodes[2];
+    on(third, "nft 'table inet own { chain input { type filter hook input priority 0; udp dport 8444 drop; }; }'");
+    assert!(report().contains(&format!("the tunnel to {} get no answer", third.name)));
+    on(third, "nft delete table inet own");
 }
 
 fn follows_moves(bed: &Testbed) {

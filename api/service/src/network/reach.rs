@@ -1,10 +1,10 @@
-//! Warnings about forwards of bridges. A network of this type is a separate bridge on each member, and a forward works
-//! on the member that has its listen address: it leads only to instances there. Networks of type ovn connect all
-//! members.
+//! Warnings about forwards of bridges with `bridge.scope=member`. Such a network is a separate bridge on each member,
+//! and a forward works on the member that has its listen address: it leads only to instances there.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use basalt_model::level::LEVEL_11;
 use basalt_model::network::NetworkKind;
 use basalt_model::network::balance::Forward;
 use basalt_model::{NetworkKey, StateView};
@@ -24,7 +24,8 @@ pub(crate) async fn warnings(
     let known = present.map(targets).unwrap_or_default();
     let new: Vec<IpAddr> = targets(forward).difference(&known).copied().collect();
     let Some(network) = view.networks.get(network) else { return Vec::new() };
-    if network.kind != NetworkKind::Bridge || view.members.len() < 2 || new.is_empty() {
+    let is_relayed = network.spans() && view.feature_level >= LEVEL_11;
+    if network.kind != NetworkKind::Bridge || is_relayed || view.members.len() < 2 || new.is_empty() {
         return Vec::new();
     }
     let leases = lease::all(call, network).await;

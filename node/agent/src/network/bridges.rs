@@ -1,22 +1,27 @@
 //! Managed bridges on this host, built from the replicated definition, with static leases for the instances here.
 
+mod acls;
 mod blocked;
+mod confine;
 mod follow;
+mod forwards;
+mod owners;
 mod reconnect;
 mod spec;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind};
-use basalt_model::{ClusterState, InstanceId, Mac, NetworkName, StateView};
-use basalt_net::{BridgeSpec, Host, IfName, NicAcl, PortRules};
+use basalt_model::{InstanceId, Mac, NetworkName, StateView, Version};
+use basalt_net::{BridgeSpec, Host, IfName, PortRules};
 
 use super::filter;
 use super::proxies::Translations;
+use super::unknown_guests::UnknownGuests;
 use crate::Context;
 use crate::applied::AppliedVersions;
 use crate::device::nic;
@@ -35,9 +40,12 @@ pub struct Networks {
     known: tokio::sync::Mutex<follow::Known>,
     /// Locked while the rules are applied, so that the latest ones win.
     held: tokio::sync::Mutex<InterfaceRules>,
-    /// Interfaces with ACLs of their own, by instance, as last applied to their bridges.
-    guards: Mutex<BTreeMap<InstanceId, Vec<(NetworkName, NicAcl)>>>,
+    acls: acls::Acls,
+    forwards: tokio::sync::Mutex<forwards::Applied>,
+    owners: Mutex<BTreeMap<IfName, owners::Owners>>,
+    enforcement: tokio::sync::Mutex<confine::Enforcement>,
     pub(crate) proxies: Translations,
+    pub(crate) unknown_guests: UnknownGuests,
     pub applied: AppliedVersions,
 }
 
@@ -47,14 +55,27 @@ struct InterfaceRules {
     rules: BTreeMap<InstanceId, Vec<PortRules>>,
     /// Whether the host has applied all rules.
     applied: bool,
+    /// The latest version of the state that any of the rules are from.
+    version: Version,
 }
 
 impl Networks {
     /// Creates the value; no bridge is made yet.
     pub fn new(host: Arc<Host>) -> Self {
-        let (made, lock, known, held, guards) = Default::default();
-        let proxies = Translations::new(Arc::clone(&host));
-        Networks { host, made, lock, known, held, guards, proxies, applied: AppliedVersions::default() }
+        Networks {
+            proxies: Translations::new(Arc::clone(&host)),
+            enforcement: tokio::sync::Mutex::new(confine::Enforcement::new(Arc::clone(&host))),
+            host,
+            made: Mutex::default(),
+            lock: tokio::sync::Mutex::default(),
+            known: tokio::sync::Mutex::default(),
+            held: tokio::sync::Mutex::default(),
+            acls: acls::Acls::default(),
+            forwards: tokio::sync::Mutex::default(),
+            owners: Mutex::default(),
+            unknown_guests: UnknownGuests::default(),
+            applied: AppliedVersions::default(),
+        }
     }
 
     /// Returns the DHCP leases of this host: MAC address, IP address, host name.
@@ -84,13 +105,19 @@ impl Networks {
         self.remove_strays(ctx, view).await;
         let mut errors = BTreeMap::new();
         for network in defined_bridges(view) {
-            let done = self.ensure(ctx, network).await;
+            let filtered = self.ensure_acls(ctx, network).await;
+            let done = self.ensure(ctx, network).await.and(filtered);
             errors.extend(done.err().map(|why| (network.name.clone(), why)));
+        }
+        if let Err(why) = self.repair_forwards(ctx).await {
+            for network in defined_bridges(view).filter(|network| network.spans() && !network.forwards.is_empty()) {
+                errors.entry(network.name.clone()).or_insert_with(|| why.clone());
+            }
         }
         self.follow_guests(ctx, &mut known).await;
         drop(known);
         self.reconnect(ctx, view).await;
-        self.hold_all(ctx, view).await;
+        self.hold_all(ctx).await;
         self.proxies.pass(view, ctx.me).await;
         self.remove_leaked_ports(ctx).await;
         errors
@@ -122,7 +149,7 @@ impl Networks {
                 return Err(format!("network {name} is not available on this member: {error}"));
             }
         }
-        Ok(())
+        self.guard(ctx, view, instance).await
     }
 
     /// Makes sure that an interface of this host for a VLAN exists.
@@ -138,6 +165,12 @@ impl Networks {
 
     /// Brings all of a bridge to the latest state.
     async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
+        let has_acls = self.acls.applied().contains_key(&network.name);
+        if !has_acls {
+            // No guest may be on the bridge before its ACLs are. A failure is logged, and keeps the guests that need
+            // them from starting.
+            let _ = self.ensure_acls(ctx, network).await;
+        }
         let _guard = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
         let done = self.host.ensure_bridge(&wanted).await;
@@ -174,9 +207,12 @@ impl Networks {
     }
 
     /// Applies the rate limits and filters of all interfaces of the instances here.
-    async fn hold_all(&self, ctx: &Context, view: &StateView) {
+    async fn hold_all(&self, ctx: &Context) {
         let mut held = self.held.lock().await;
-        let all = view.living_on(ctx.me).map(|instance| (instance.id, filter::of(view, instance)));
+        let view = ctx.cluster.view();
+        held.version = view.version;
+        // A guest that is moving here, or being deleted, may be running too.
+        let all = view.concerning(ctx.me).map(|instance| (instance.id, filter::of(&view, instance)));
         held.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
         if let Err(why) = self.put_applied(&mut held).await {
             tracing::warn!(why, "cannot apply interface limits and filters; trying again");
@@ -184,49 +220,28 @@ impl Networks {
     }
 
     /// Applies the rate limits and filters of one instance placed here, unless they are already in effect.
-    pub(crate) async fn hold(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn hold(&self, view: &StateView, instance: &Instance) -> Result<(), String> {
         let rules = filter::of(view, instance);
         let mut held = self.held.lock().await;
         let same = held.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
         if held.applied && same {
             return Ok(());
         }
-        if rules.is_empty() {
-            held.rules.remove(&instance.id)
-        } else {
-            held.rules.insert(instance.id, rules)
-        };
+        // The change of a running guest often comes from a profile or a project. One load then serves all their guests.
+        if instance.runs()
+            && view.version >= held.version
+            && let Some((me, _)) = instance.placement.owner()
+        {
+            held.rules.extend(view.living_on(me).map(|other| (other.id, filter::of(view, other))));
+        }
+        held.version = held.version.max(view.version);
+        held.rules.insert(instance.id, rules);
+        held.rules.retain(|_, rules| !rules.is_empty());
         self.put_applied(&mut held).await
-    }
-
-    /// Updates the bridges if the ACLs of an instance's interfaces have changed.
-    pub(crate) async fn guard(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
-        let now = filter::guards(view, instance);
-        let lock = || self.guards.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let before = lock().get(&instance.id).cloned().unwrap_or_default();
-        if now == before {
-            return Ok(());
-        }
-        let named: BTreeSet<&NetworkName> = before.iter().chain(&now).map(|(name, _)| name).collect();
-        let bridges = defined_bridges(view).filter(|network| named.contains(&network.name));
-        for network in bridges {
-            if let Err(error) = self.ensure(ctx, network).await
-                && !self.works(&network.name)
-            {
-                return Err(format!("network {}: {error}", network.name));
-            }
-        }
-        if now.is_empty() {
-            lock().remove(&instance.id)
-        } else {
-            lock().insert(instance.id, now)
-        };
-        Ok(())
     }
 
     /// Removes the rules of an instance that is gone from here.
     pub(crate) async fn release(&self, id: InstanceId) -> Result<(), String> {
-        self.guards.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&id);
         let mut held = self.held.lock().await;
         match held.rules.remove(&id) {
             Some(_) => self.put_applied(&mut held).await,
@@ -252,7 +267,11 @@ impl Networks {
         let Ok(fresh) = ctx.cluster.linearizable().await else { return };
         for name in strays.into_iter().filter(|name| !defined(&fresh, name)) {
             match self.host.remove_bridge(&name).await {
-                Ok(()) => self.made().retain(|network, _| network.as_str() != name.as_str()),
+                Ok(()) => {
+                    self.made().retain(|network, _| network.as_str() != name.as_str());
+                    self.acls.applied().retain(|network, _| network.as_str() != name.as_str());
+                    self.owners.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&name);
+                }
                 Err(error) => tracing::warn!(bridge = %name, %error, "the bridge could not be removed; trying again"),
             }
         }

@@ -4,7 +4,9 @@
 //! there are other members, and only while its rules do. Guests work without it, so a failure is not an error of the
 //! bridge: it is kept for the host's warnings, and the next pass tries again.
 
+mod probe;
 mod reassigned;
+mod relay;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
 use basalt_model::network::span::{PORT, host_routes, overhead};
-use basalt_runtime::{Invocation, chain};
+use basalt_runtime::chain;
 use ipnet::IpNet;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
@@ -27,6 +29,7 @@ use crate::state::State;
 use crate::{BridgeSpec, Error, HwAddr, IfName, Link, Span, sysctl};
 
 pub use reassigned::Assignment;
+pub use relay::Relay;
 
 /// The file with the name of the interface. It is written first and removed last.
 const MADE: &str = "span";
@@ -64,7 +67,7 @@ impl Memory {
         *own == Some(ip)
     }
 
-    async fn resolve(&self, member: &str) -> Option<IpAddr> {
+    pub(super) async fn resolve(&self, member: &str) -> Option<IpAddr> {
         let found = timeout(LOOKUP, lookup_host(member)).await.ok().and_then(Result::ok);
         // The order of several addresses may change from one lookup to the next.
         let found = found.and_then(|all| all.map(|address| address.ip()).min());
@@ -118,9 +121,6 @@ impl Host {
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
             problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
-        if !spec.nic_acls.is_empty() {
-            problems.extend(self.filter_bridged(&spec.name).await.err());
-        }
         problems.extend(clash(spec, &std::fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
         let mut known = locked(&self.spans.problems);
         if problems.is_empty() {
@@ -173,7 +173,7 @@ impl Host {
             return Err(error);
         }
         problems.extend(too_narrow(spec, ends.local, &links));
-        let link = make(spec, span, ends.local).await?;
+        let link = make(&name, span.id, ends.local, &spec.name).await?;
         flood_to(&name, link.index, &ends.peers).await?;
         sysctl::silence(&name);
         let change = Change {
@@ -215,17 +215,6 @@ impl Host {
         }
         Some(Ends { local: local?, peers }).filter(|ends| !ends.peers.is_empty())
     }
-
-    /// Makes the access lists of interfaces see the traffic between guests.
-    async fn filter_bridged(&self, bridge: &IfName) -> Result<(), String> {
-        let unfiltered = |why: String| format!("ACLs do not filter traffic between instances: {why}");
-        if !sysctl::can_filter_bridged() {
-            let loaded = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
-            loaded.map_err(|_| unfiltered("load the kernel module br_netfilter".into()))?;
-            sysctl::spare_other_bridges(bridge);
-        }
-        netlink::filter_bridged(bridge).await.map_err(|error| unfiltered(error.to_string()))
-    }
 }
 
 fn interface(span: &Span) -> IfName {
@@ -259,9 +248,8 @@ async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
 }
 
 /// Returns the interface, which is made again if its settings differ: the kernel can change few of them.
-async fn make(spec: &BridgeSpec, span: &Span, local: IpAddr) -> Result<Link, Error> {
-    let name = &interface(span);
-    let request = tunnels::request_mesh(name, span.id, PORT, local);
+async fn make(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
+    let request = tunnels::request_mesh(name, id, PORT, local);
     if let Some(old) = find(name).await? {
         if !old.is_kind("vxlan") {
             return Err(Error::Foreign { name: name.clone() });
@@ -273,7 +261,7 @@ async fn make(spec: &BridgeSpec, span: &Span, local: IpAddr) -> Result<Link, Err
     }
     tunnels::create(request).await.map_err(|error| match error.raw_os_error() {
         Some(nix::libc::EOPNOTSUPP) => {
-            Error::Partial { bridge: spec.name.clone(), mistake: "install and load the kernel module vxlan".into() }
+            Error::Partial { bridge: bridge.clone(), mistake: "install and load the kernel module vxlan".into() }
         }
         Some(_) | None => failed(name, "create it")(error),
     })?;

@@ -2,11 +2,14 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
 use basalt_model::network::balance::Transport;
-use basalt_net::{AclPolicy, AclRule, BridgeSpec, Forward, Host, HwAddr, NicAcl, Translation, Verdict};
+use basalt_net::{
+    AclPolicy, AclRule, BridgeAcls, BridgeSpec, Forward, Hairpin, Host, HwAddr, NicAcl, Translation, Verdict,
+};
 
 use crate::bed::{Guest, TestBed, in_namespace, out};
 use crate::{MAC, name, spec};
@@ -14,6 +17,7 @@ use crate::{MAC, name, spec};
 const OUTSIDE: &str = "192.0.2.2";
 const GUEST: &str = "10.83.7.11";
 const NEIGHBOUR: &str = "10.83.7.12";
+const NEIGHBOUR_MAC: HwAddr = HwAddr([2, 0, 0, 0, 0, 2]);
 
 /// A bridge with a guest and a neighbour, and an outside host with routes to them.
 struct TestNetwork {
@@ -22,6 +26,7 @@ struct TestNetwork {
     neighbour: Guest,
     outside: Guest,
     spec: BridgeSpec,
+    acls: BridgeAcls,
 }
 
 /// The result of a connection attempt.
@@ -39,7 +44,7 @@ impl TestNetwork {
             BridgeSpec { ipv4_nat: false, ipv6: Some("fd83:7::1/64".parse().unwrap()), ipv6_dhcp: false, ..spec() };
         host.ensure_bridge(&spec).await.unwrap();
         let mut guests = Vec::new();
-        for (n, mac) in [(1, MAC), (2, HwAddr([2, 0, 0, 0, 0, 2]))] {
+        for (n, mac) in [(1, MAC), (2, NEIGHBOUR_MAC)] {
             let guest = Guest::new(&format!("v{n}"), mac);
             host.ensure_port(&name("bas0"), &name(&format!("v{n}")), None).await.unwrap();
             for command in [
@@ -70,12 +75,31 @@ impl TestNetwork {
         }
         let neighbour = guests.pop().unwrap();
         let guest = guests.pop().unwrap();
-        Self { host, guest, neighbour, outside, spec }
+        let acls = BridgeAcls { bridge: name("bas0"), network: None, interfaces: Vec::new() };
+        Self { host, guest, neighbour, outside, spec, acls }
     }
 
     async fn set_acl(&mut self, policy: Option<AclPolicy>) {
-        self.spec.acl = policy;
-        self.host.ensure_bridge(&self.spec).await.unwrap();
+        self.set_acls(policy, None).await;
+    }
+
+    /// Sets the policy of the network, and one that only the first guest has.
+    async fn set_acls(&mut self, of_network: Option<AclPolicy>, of_guest: Option<AclPolicy>) {
+        let shared = of_network.map(Arc::new);
+        let interface = |number: u8, mac, policy| NicAcl {
+            port: name(&format!("v{number}")),
+            mac,
+            addresses: [format!("10.83.7.1{number}"), format!("fd83:7::1{number}")]
+                .map(|ip| ip.parse().unwrap())
+                .into(),
+            routes: Vec::new(),
+            policy,
+        };
+        let guest = of_guest.map(Arc::new).or(shared.clone()).map(|policy| interface(1, MAC, policy));
+        let neighbour = shared.clone().map(|policy| interface(2, NEIGHBOUR_MAC, policy));
+        self.acls.interfaces = guest.into_iter().chain(neighbour).collect();
+        self.acls.network = shared;
+        self.host.ensure_acls(&self.acls).await.unwrap();
     }
 }
 
@@ -177,7 +201,12 @@ fn every_action_in_both_directions() {
         assert!(!pings(&network.outside, GUEST) && pings(&network.guest, OUTSIDE));
         assert_eq!(attempt(&network.outside, "fd83:7::11", 80), Attempt::Connected, "IPv6 too");
         assert!(!pings(&network.outside, "fd83:7::11") && pings(&network.guest, "2001:db8::2"));
-        assert!(pings(&network.neighbour, GUEST), "traffic between guests is not filtered");
+        let found: Vec<Attempt> = (80..84).map(|port| attempt(&network.neighbour, GUEST, port)).collect();
+        assert_eq!(
+            found,
+            [Attempt::Connected, Attempt::TimedOut, Attempt::Refused, Attempt::Refused],
+            "between guests"
+        );
 
         // Egress.
         network.set_acl(acl(each(Egress), Allow, Drop)).await;
@@ -193,6 +222,7 @@ fn every_action_in_both_directions() {
 
         // Another agent changes nothing; without a list everything is allowed again; nothing is left at the end.
         let before = out("nft -a list ruleset");
+        bed.host().ensure_acls(&network.acls).await.unwrap();
         bed.host().ensure_bridge(&network.spec).await.unwrap();
         assert_eq!(out("nft -a list ruleset"), before);
         network.set_acl(None).await;
@@ -234,7 +264,7 @@ fn stateless_rules_sources_and_icmp_types() {
         assert_eq!(into(&network, 80), Attempt::Refused);
         network.set_acl(acl(vec![rule(Ingress, Allow, &[], Protocol::Icmp4(Some(8), Some(0)))], Reject, Allow)).await;
         assert!(pings(&network.outside, GUEST) && !pings(&network.outside, "fd83:7::11"));
-        assert!(out("nft list table inet basalt_bas0").contains("log prefix \"bas0: \""));
+        assert!(out("nft list table inet basalt__acl_bas0").contains("log prefix \"bas0: \""));
         network.set_acl(acl(vec![rule(Ingress, Allow, &[], Protocol::Icmp6(None, None))], Reject, Allow)).await;
         assert!(!pings(&network.outside, GUEST) && pings(&network.outside, "fd83:7::11"));
     });
@@ -283,15 +313,8 @@ fn interfaces_can_have_their_own_lists() {
         }
         serve(&network.outside, OUTSIDE, 80);
         let rules = vec![rule(Direction::Ingress, Action::Allow, &[], tcp(80))];
-        let nic = NicAcl {
-            port: name("v1"),
-            mac: MAC,
-            addresses: vec![GUEST.parse().unwrap(), "fd83:7::11".parse().unwrap()],
-            routes: Vec::new(),
-            policy: acl(rules, Action::Reject, Action::Drop).unwrap(),
-        };
-        network.spec.nic_acls = vec![nic];
-        network.set_acl(None).await;
+        let own = acl(rules, Action::Reject, Action::Drop);
+        network.set_acls(None, own.clone()).await;
         let into = |to: &str, port| attempt(&network.outside, to, port);
         assert_eq!(
             (into(GUEST, 80), into(GUEST, 81), into(NEIGHBOUR, 81)),
@@ -300,14 +323,76 @@ fn interfaces_can_have_their_own_lists() {
         assert!(!pings(&network.outside, "fd83:7::11") && pings(&network.outside, "fd83:7::12"));
         let from = |guest: &Guest| attempt(guest, OUTSIDE, 80);
         assert_eq!((from(&network.guest), from(&network.neighbour)), (Attempt::TimedOut, Attempt::Connected));
-        assert!(!pings(&network.guest, "192.0.2.1") && pings(&network.guest, NEIGHBOUR));
+        assert!(!pings(&network.guest, "192.0.2.1"));
+        assert_eq!(attempt(&network.guest, NEIGHBOUR, 81), Attempt::TimedOut);
+        let from_neighbour = || [80, 81].map(|port| attempt(&network.neighbour, GUEST, port));
+        assert_eq!(from_neighbour(), [Attempt::Connected, Attempt::Refused]);
+        network.neighbour.run(&format!("ip route add {GUEST} via 10.83.7.1"));
+        assert_eq!(from_neighbour(), [Attempt::Connected, Attempt::Refused], "by way of the gateway");
         // On a network whose default is to drop everything.
-        network.set_acl(acl(Vec::new(), Action::Drop, Action::Drop)).await;
+        network.set_acls(acl(Vec::new(), Action::Drop, Action::Drop), own).await;
         let into = |to: &str, port| attempt(&network.outside, to, port);
         assert_eq!(
             (into(GUEST, 80), into(GUEST, 81), into(NEIGHBOUR, 81)),
             (Attempt::Connected, Attempt::Refused, Attempt::TimedOut)
         );
+    });
+}
+
+#[test]
+fn ingress_rules_apply_to_broadcasts() {
+    in_namespace(async || {
+        let bed = TestBed::new();
+        let mut network = TestNetwork::new(&bed).await;
+        let allowed = rule(Direction::Ingress, Action::Allow, &[], Protocol::Udp(Vec::new(), vec![(7, 7)]));
+        network.set_acls(None, acl(vec![allowed], Action::Reject, Action::Allow)).await;
+        let sender = network.neighbour.inside(|| UdpSocket::bind((NEIGHBOUR, 0)).unwrap());
+        sender.set_broadcast(true).unwrap();
+        let arrives = |port: u16| {
+            let receiver = network.guest.inside(move || UdpSocket::bind(("0.0.0.0", port)).unwrap());
+            receiver.set_read_timeout(Some(Duration::from_millis(700))).unwrap();
+            sender.send_to(b"x", ("10.83.7.255", port)).unwrap();
+            receiver.recv(&mut [0; 9]).is_ok()
+        };
+        assert_eq!([7, 8].map(arrives), [true, false]);
+    });
+}
+
+#[test]
+fn the_new_owner_of_an_address_is_reached_at_once() {
+    in_namespace(async || {
+        let bed = TestBed::new();
+        let network = TestNetwork::new(&bed).await;
+        let addresses = [GUEST, "fd83:7::11"];
+        let are_reached = || addresses.iter().all(|to| pings(&network.neighbour, to) && pings(&network.outside, to));
+        // The first packets over IPv6 may have to wait for the link-local addresses.
+        assert!((0..5).any(|_| are_reached()));
+        let mac = HwAddr([2, 0, 0, 0, 0, 7]);
+        network.guest.run(&format!("ip link set eth0 address {mac}"));
+        network.host.announce(&name("bas0"), &addresses.map(|ip| (ip.parse().unwrap(), mac))).await.unwrap();
+        let known = network.neighbour.run("ip neighbour");
+        assert!(known.contains(&mac.to_string()) && !known.contains(&format!("11 dev eth0 lladdr {MAC}")), "{known}");
+        assert!(!out("ip neighbour").contains(&format!("11 dev bas0 lladdr {MAC}")));
+        assert!(are_reached());
+    });
+}
+
+#[test]
+fn a_bridge_on_a_lan_does_not_answer_for_the_host() {
+    in_namespace(async || {
+        let bed = TestBed::new();
+        let network = TestNetwork::new(&bed).await;
+        let lan = Guest::new("second", HwAddr([2, 0, 0, 0, 0, 8]));
+        lan.run("ip link set eth0 up");
+        lan.run("ip addr add 192.0.2.3/24 dev eth0");
+        let external = vec![basalt_net::ExternalPort { name: name("second"), vlan: None }];
+        network.host.ensure_bridge(&BridgeSpec { external, ..BridgeSpec::new(name("lan")) }).await.unwrap();
+        let learns_address = || !pings(&lan, "192.0.2.1") && lan.run("ip -4 neighbour").contains("lladdr");
+        assert!(!learns_address());
+        std::fs::write("/proc/sys/net/ipv4/conf/lan/arp_ignore", "0").unwrap();
+        std::fs::write("/proc/sys/net/ipv4/conf/lan/rp_filter", "0").unwrap();
+        std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "0").unwrap();
+        assert!((0..3).any(|_| learns_address()), "the kernel's default is to answer");
     });
 }
 
@@ -359,6 +444,16 @@ fn forwards_reach_guests() {
         let own = TcpStream::connect_timeout(&"198.51.100.9:443".parse().unwrap(), Duration::from_secs(2));
         assert!(own.is_ok(), "from the host itself: {own:?}");
 
+        let hairpins = [Hairpin { port: name("v1"), mac: MAC }];
+        network.host.ensure_hairpins(&hairpins).await.unwrap();
+        network.host.enable_hairpins(&hairpins).await.unwrap();
+        for is_on in ["0", "1"] {
+            std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", is_on).unwrap();
+            assert_eq!(client_address_at(&network.guest, "198.51.100.9", 80), "10.83.7.1", "br_netfilter: {is_on}");
+        }
+        network.host.ensure_hairpins(&[]).await.unwrap();
+        assert!(out("bridge -d link show dev v1").contains("hairpin off"));
+
         // The forward takes effect as soon as the host has the address.
         assert_ne!(outside("198.51.100.10", 80), Attempt::Connected);
         out("ip addr add 198.51.100.10/32 dev lo");
@@ -376,6 +471,7 @@ fn forwards_reach_guests() {
         assert_eq!((outside("198.51.100.9", 443), outside("198.51.100.9", 80)), (Attempt::Connected, Attempt::Refused));
 
         network.spec.forwards.clear();
+        network.host.ensure_bridge(&network.spec).await.unwrap();
         network.set_acl(None).await;
         assert_ne!(attempt(&network.outside, "198.51.100.9", 80), Attempt::Connected);
     });

@@ -7,6 +7,7 @@ use basalt_model::network::port::{self, Port};
 use basalt_model::{NetworkName, NodeId};
 use basalt_net::{Assignment, BridgeSpec, Error, HwAddr};
 
+use super::acls::interfaces_here;
 use super::spec::{is_down, names, wanted};
 use super::{Networks, defined_bridges};
 use crate::Context;
@@ -22,6 +23,9 @@ impl Networks {
         let mut known = self.known.lock().await;
         self.follow_guests(ctx, &mut known).await;
         let view = ctx.cluster.view();
+        let interfaces = interfaces_here(&view, ctx.me);
+        // A failure is logged, and the next pass tries again.
+        let _ = self.follow_targets(&view, ctx.me, &interfaces, &mut *self.forwards.lock().await).await;
         for network in defined_bridges(&view) {
             let Ok(wanted) = wanted(network, &view, ctx.me) else { continue };
             let differs = self.made().get(&network.name).is_some_and(|(made, _)| *made != wanted);
@@ -29,7 +33,14 @@ impl Networks {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.update(ctx, &view, network).await;
             }
+            if !network.spans() {
+                let on_bridge = interfaces.iter().filter(|interface| interface.network.is(network));
+                let owners =
+                    on_bridge.flat_map(|nic| nic.addresses.iter().map(|address| (*address, nic.mac))).collect();
+                self.follow_owners(&wanted.name, owners).await;
+            }
         }
+        self.follow_acls(ctx, &view, &interfaces).await;
     }
 
     /// Tells the bridges that span the cluster the members, addresses and names of its guests.
@@ -46,6 +57,9 @@ impl Networks {
             let placed = placed.map(|places| drop(known.insert(network.name.clone(), places)));
             let assignments: Vec<Assignment> = ports.iter().copied().filter_map(assignment).collect();
             let assigned = self.host.ensure_assignments(&spec, &assignments).await;
+            let owners =
+                assignments.iter().flat_map(|nic| nic.addresses.iter().map(|address| (*address, nic.mac))).collect();
+            self.follow_owners(&spec.name, owners).await;
             let named = self.host.ensure_names(&spec, &names::of_cluster(network, ports)).await;
             if let Err(error) = placed.and(assigned).and(named) {
                 let error = basalt_runtime::chain(&error);

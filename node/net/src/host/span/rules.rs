@@ -14,7 +14,7 @@ use basalt_runtime::CommandRunner;
 
 use super::Ends;
 use crate::state::State;
-use crate::table::{Table, chain, hooked};
+use crate::table::{Table, chain, hooked, set};
 use crate::{BridgeSpec, Error, IfName};
 
 const FAMILIES: [&str; 2] = ["inet", "bridge"];
@@ -50,11 +50,7 @@ fn member(side: &str, ends: &Ends) -> String {
     format!("{family} {side} {}", set(ends.peers.iter().chain([&ends.local])))
 }
 
-fn set<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
-    format!("{{ {} }}", all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", "))
-}
-
-fn packets(ends: &Ends) -> Vec<String> {
+pub(super) fn packets(ends: &Ends) -> Vec<String> {
     let (from, to) = (member("saddr", ends), member("daddr", ends));
     let tunnel = [
         format!("{from} {to} fib saddr . iif oif exists accept"),

@@ -1,0 +1,121 @@
+//! Makes forwards reach their targets on other members, and lets a guest reach itself through one.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use basalt_model::keys::bridge::BRIDGE_MTU;
+use basalt_model::level::LEVEL_11;
+use basalt_model::network::{Network, port};
+use basalt_model::{NodeId, StateView};
+use basalt_net::{Hairpin, Relay};
+use basalt_runtime::chain;
+
+use super::acls::interfaces_here;
+use super::{Networks, defined_bridges};
+use crate::Context;
+use crate::network::acl;
+use crate::network::filter::Interface;
+
+/// What this host was last asked to apply; `None` to have it checked again.
+#[derive(Debug, Default)]
+pub(super) struct Applied {
+    relay: Option<Relay>,
+    hairpins: Option<Vec<Hairpin>>,
+}
+
+impl Networks {
+    /// Like [`Networks::follow_targets`], but also repairs what other programs have changed.
+    pub(super) async fn repair_forwards(&self, ctx: &Context) -> Result<(), String> {
+        let mut applied = self.forwards.lock().await;
+        *applied = Applied::default();
+        let view = ctx.cluster.view();
+        self.follow_targets(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied).await
+    }
+
+    /// Brings the relay and the ports of the targets to this state. After a failure, the next pass tries again.
+    ///
+    /// # Errors
+    /// Why forwards cannot reach other members.
+    pub(super) async fn follow_targets(
+        &self,
+        view: &StateView,
+        me: NodeId,
+        interfaces: &[Interface<'_>],
+        applied: &mut Applied,
+    ) -> Result<(), String> {
+        if let Err(error) = self.follow_hairpins(hairpins(view, interfaces), applied).await {
+            tracing::warn!(error = chain(&error), "cannot let guests reach themselves through their forwards");
+        }
+        let relay = relay(view, me);
+        if applied.relay.as_ref() == Some(&relay) {
+            return Ok(());
+        }
+        let done = self.host.ensure_relay(&relay).await.map_err(|error| chain(&error));
+        applied.relay = Some(relay);
+        done.inspect_err(|why| tracing::warn!(why, "forwards cannot reach other members; trying again"))
+    }
+
+    async fn follow_hairpins(&self, hairpins: Vec<Hairpin>, applied: &mut Applied) -> Result<(), basalt_net::Error> {
+        if applied.hairpins.as_ref() != Some(&hairpins) {
+            self.host.ensure_hairpins(&hairpins).await?;
+            applied.hairpins = Some(hairpins.clone());
+        }
+        self.host.enable_hairpins(&hairpins).await
+    }
+
+    /// Returns the members that are online, but do not answer through the tunnels of the networks.
+    ///
+    /// # Errors
+    /// Why this host cannot send test packets.
+    pub async fn unreachable_members(&self, view: &StateView, me: NodeId) -> Result<BTreeSet<NodeId>, String> {
+        let peers = view.members.keys().filter(|id| **id != me && view.online(**id)).map(|id| id.0);
+        let silent = self.host.silent_peers(me.0, peers.collect()).await.map_err(|error| chain(&error))?;
+        Ok(silent.into_iter().map(NodeId).collect())
+    }
+}
+
+/// Members of release 0.1.0 have no relay, and reach a forward only through its listen address.
+fn relay(view: &StateView, me: NodeId) -> Relay {
+    let networks: Vec<&Network> = defined_bridges(view).filter(|network| network.spans()).collect();
+    let Some(mtu) = networks.iter().map(|network| BRIDGE_MTU.of(&network.config)).max() else {
+        return Relay::default();
+    };
+    if view.feature_level < LEVEL_11 {
+        return Relay::default();
+    }
+    let members = view.members.values().map(|member| (member.id.0, member.announced.cluster_address.clone()));
+    let mut relay = Relay {
+        member: me.0,
+        members: members.collect(),
+        mtu: u32::try_from(mtu).unwrap_or(u32::MAX),
+        forwards: networks.iter().flat_map(|network| acl::forwards(view, network)).collect(),
+        subnets: networks.iter().flat_map(|network| network.subnets()).collect(),
+        ..Relay::default()
+    };
+    let targets: BTreeSet<IpAddr> = relay.forwards.iter().map(|forward| forward.target).collect();
+    if targets.is_empty() {
+        return relay;
+    }
+    for port in port::spanning(view) {
+        let Some((owner, _)) = port.instance.placement.owner().filter(|(owner, _)| *owner != me) else { continue };
+        let (ipv4, ipv6) = port.addresses();
+        let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6));
+        relay.targets.extend(addresses.filter(|address| targets.contains(address)).map(|address| (address, owner.0)));
+    }
+    relay
+}
+
+fn hairpins(view: &StateView, interfaces: &[Interface<'_>]) -> Vec<Hairpin> {
+    let forwards = defined_bridges(view).flat_map(|network| network.forwards.values());
+    let targets: BTreeSet<IpAddr> = forwards
+        .flat_map(|forward| forward.ports.iter().map(|port| port.target_address).chain(forward.default_target()))
+        .collect();
+    let may_be_target = |interface: &&Interface<'_>| {
+        let has_dynamic_address = !interface.addresses.iter().any(IpAddr::is_ipv4);
+        interface.has_nat_proxy
+            || interface.addresses.iter().any(|address| targets.contains(address))
+            || (has_dynamic_address && !interface.network.forwards.is_empty())
+    };
+    let hairpin = |interface: &Interface<'_>| Hairpin { port: interface.port.clone(), mac: interface.mac };
+    interfaces.iter().filter(may_be_target).map(hairpin).collect()
+}

@@ -1,0 +1,61 @@
+//! Lets guests reach themselves through a forward or a proxy.
+//!
+//! With br_netfilter, the bridge translates the destination itself, and has to send the frame back out of the port that
+//! it came from. That takes hairpin mode, which would also return a guest's own broadcasts to it. A table drops these.
+
+use super::{Host, failed, find};
+use crate::state::State;
+use crate::table::{Table, hooked};
+use crate::{Error, HwAddr, IfName, netlink};
+
+const NAME: &str = "basalt__hairpins";
+/// The file with the ports that may be in hairpin mode.
+const PORTS: &str = "ports";
+
+/// A guest interface that is the target of a forward or a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hairpin {
+    /// The interface on the host.
+    pub port: IfName,
+    pub mac: HwAddr,
+}
+
+impl Host {
+    /// Prepares exactly these ports for [`Host::enable_hairpins`]. The caller makes one such call at a time.
+    pub async fn ensure_hairpins(&self, all: &[Hairpin]) -> Result<(), Error> {
+        let state = State::of_hairpins(&self.state_dir);
+        for former in state.read(PORTS)?.unwrap_or_default().lines() {
+            if let Ok(former) = IfName::new(former)
+                && all.iter().all(|hairpin| hairpin.port != former)
+            {
+                set_mode(&former, false).await?;
+            }
+        }
+        state.create()?;
+        state.write(PORTS, &all.iter().map(|hairpin| hairpin.port.as_str()).collect::<Vec<_>>().join("\n"))?;
+        let rule = |Hairpin { port, mac }: &Hairpin| {
+            format!("iifname \"{port}\" oifname \"{port}\" ether daddr != {mac} drop")
+        };
+        let rules: Vec<String> = all.iter().map(rule).collect();
+        let chains: Vec<String> = hooked("forward", "filter hook forward priority -200", &rules).into_iter().collect();
+        let of = IfName::new("hairpins").expect("this is a valid interface name");
+        Table { family: "bridge", name: NAME.to_owned(), state: &state, of: &of }.ensure(&*self.runner, &chains).await
+    }
+
+    /// Puts those of the prepared ports that exist into hairpin mode. A guest gets a new port with each start.
+    pub async fn enable_hairpins(&self, all: &[Hairpin]) -> Result<(), Error> {
+        for hairpin in all {
+            set_mode(&hairpin.port, true).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn set_mode(port: &IfName, is_on: bool) -> Result<(), Error> {
+    match find(port).await? {
+        Some(link) if link.master.is_some() => {
+            netlink::set_hairpin(link.index, is_on).await.map_err(failed(port, "set its hairpin mode"))
+        }
+        Some(_) | None => Ok(()),
+    }
+}

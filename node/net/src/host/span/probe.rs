@@ -1,0 +1,55 @@
+//! Tests the tunnels to other members with real packets.
+//!
+//! The tunnels of all networks share their addresses, their UDP port and their rules with the relay. Only there does
+//! the other member answer by itself, to ARP, which its firewall does not see.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use basalt_runtime::spawn_blocking;
+
+use super::relay::{self, Endpoint};
+use super::{Host, failed, find};
+use crate::Error;
+use crate::packet::{ArpRequest, HEADER, PacketSocket};
+
+const ATTEMPTS: usize = 5;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl Host {
+    /// Sends packets of the full size from `member`, which is this host, to `peers`. Returns those that do not answer;
+    /// none if this host has no tunnels.
+    pub async fn silent_peers(&self, member: u64, peers: BTreeSet<u64>) -> Result<BTreeSet<u64>, Error> {
+        let name = relay::interface();
+        let Some(link) = find(&name).await? else { return Ok(BTreeSet::new()) };
+        let length = link.mtu as usize + HEADER;
+        let silent = spawn_blocking("probe tunnels", move || probe(Endpoint::of(member), peers, length));
+        silent.await.map_err(io::Error::other).flatten().map_err(failed(&name, "send a test packet"))
+    }
+}
+
+fn probe(own: Endpoint, mut silent: BTreeSet<u64>, length: usize) -> io::Result<BTreeSet<u64>> {
+    let socket = PacketSocket::open(&relay::interface())?;
+    for _ in 0..ATTEMPTS {
+        for peer in silent.iter().copied().map(Endpoint::of) {
+            let request = ArpRequest {
+                source: own.mac(),
+                destination: peer.mac(),
+                sender_mac: own.mac(),
+                sender: own.ipv4(),
+                target: peer.ipv4(),
+            };
+            let mut frame = request.frame();
+            frame.resize(length, 0);
+            socket.send(&frame)?;
+        }
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        while !silent.is_empty() && Instant::now() < deadline {
+            if let Some(sender) = socket.receive_arp_reply()? {
+                silent.retain(|peer| Endpoint::of(*peer).ipv4() != sender);
+            }
+        }
+    }
+    Ok(silent)
+}

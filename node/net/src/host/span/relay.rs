@@ -1,0 +1,228 @@
+//! The relay: a routed link between all members, which carries the traffic of forwards to the member of their target.
+//!
+//! ```text
+//! client -> member with the listen address --bsx0--> member of the target -> bridge -> guest
+//!           translates the destination,              records in the connection's mark
+//!           marks the packet by that target          where the replies have to go
+//! ```
+//! The source address stays, so the guest and its access lists see the client wherever the guest runs. The bridges
+//! cannot carry this traffic: all members have the same addresses there. Each mark selects the route to one member.
+//!
+//! Every member also translates what it and its guests send to a listen address. Otherwise the packets for a guest of
+//! its own would come back through the relay with one of its own addresses as their source.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+
+use super::{Ends, Host, delete, failed, flood_to, make, rules};
+use crate::netlink::marked::{self, MarkedRoute};
+use crate::netlink::{self, Change};
+use crate::state::State;
+use crate::table::{Table, chain, hooked, set};
+use crate::{Error, Forward, HwAddr, IfName, Span, forward, sysctl};
+
+/// No network has the number 0.
+const INTERFACE: &str = "bsx0";
+const VXLAN_ID: u32 = 0x00ff_ffff;
+const TABLE: &str = "basalt__relay";
+/// The members' addresses on the link.
+const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 64, 0), 18);
+/// Marks of packets and connections have this prefix, and the position of a member in their lowest bits.
+const MARK_PREFIX: u32 = 0xb000_0000;
+const PREFIX_BITS: u32 = 0xf000_0000;
+const MARK_BITS: u32 = PREFIX_BITS | 0x3fff;
+
+/// What this host needs to pass traffic to the guests of other members, and to take theirs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Relay {
+    /// The ID of this member.
+    pub member: u64,
+    /// `HOST:PORT` of all members by their IDs, including this one. The ports are ignored.
+    pub members: BTreeMap<u64, String>,
+    pub mtu: u32,
+    /// The forwards of all bridges that span the cluster, and the subnets of these bridges.
+    pub forwards: Vec<Forward>,
+    pub subnets: Vec<IpNet>,
+    /// The targets that are on other members, each with the ID of that member.
+    pub targets: BTreeMap<IpAddr, u64>,
+}
+
+impl Relay {
+    fn peers(&self) -> impl Iterator<Item = (&u64, &String)> {
+        self.members.iter().filter(|(id, _)| **id != self.member)
+    }
+
+    fn has_ipv6(&self) -> bool {
+        self.forwards.iter().any(|forward| forward.listen.is_ipv6())
+    }
+
+    fn routes(&self) -> Vec<MarkedRoute> {
+        if self.forwards.is_empty() {
+            return Vec::new();
+        }
+        let mut routes = Vec::new();
+        for peer in self.peers().map(|(id, _)| Endpoint::of(*id)) {
+            routes.push(MarkedRoute { mark: peer.mark(), gateway: peer.ipv4().into() });
+            if self.has_ipv6() {
+                routes.push(MarkedRoute { mark: peer.mark(), gateway: peer.ipv6().into() });
+            }
+        }
+        routes
+    }
+}
+
+/// The position of a member on the link, from which its addresses and its mark follow.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Endpoint(u16);
+
+impl Endpoint {
+    pub(super) fn of(member: u64) -> Self {
+        const HOSTS: u64 = 16_382;
+        Endpoint(u16::try_from(member.saturating_sub(1) % HOSTS + 1).expect("the remainder has 14 bits"))
+    }
+
+    pub(super) fn mac(self) -> HwAddr {
+        let [high, low] = self.0.to_be_bytes();
+        HwAddr([0x06, 0xba, 0, 0, high, low])
+    }
+
+    pub(super) fn ipv4(self) -> Ipv4Addr {
+        Ipv4Addr::from_bits(SUBNET.network().to_bits() | u32::from(self.0))
+    }
+
+    fn ipv6(self) -> Ipv6Addr {
+        Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, self.0)
+    }
+
+    fn mark(self) -> u32 {
+        MARK_PREFIX | u32::from(self.0)
+    }
+}
+
+pub(super) fn interface() -> IfName {
+    IfName::new(INTERFACE).expect("this is a valid interface name")
+}
+
+fn is_our_mark(mark: u32) -> bool {
+    mark & PREFIX_BITS == MARK_PREFIX
+}
+
+impl Host {
+    /// Brings the relay to its specification; removes it if there is no other member. The caller makes one such call
+    /// at a time.
+    pub async fn ensure_relay(&self, relay: &Relay) -> Result<(), Error> {
+        let name = interface();
+        let state = State::of_relay(&self.state_dir);
+        let table = Table { family: "inet", name: TABLE.to_owned(), state: &state, of: &name };
+        let Some(ends) = self.relay_ends(relay).await? else {
+            if table.loaded()?.is_some() {
+                delete(&name).await?;
+                marked::ensure_rules(&[], is_our_mark).await.map_err(failed(&name, "remove its routing rules"))?;
+                table.remove(&*self.runner).await?;
+            }
+            return Ok(());
+        };
+        state.create()?;
+        // The link must not exist without the rules that keep others than members from sending through it.
+        if let Err(error) = table.ensure(&*self.runner, &[rules::packets(&ends), chains(relay)].concat()).await {
+            delete(&name).await?;
+            return Err(error);
+        }
+        let index = ensure_link(&name, relay, &ends).await?;
+        let routes = relay.routes();
+        marked::add_routes(index, &routes).await.map_err(failed(&name, "add its routes"))?;
+        marked::ensure_rules(&routes, is_our_mark).await.map_err(failed(&name, "add its routing rules"))
+    }
+
+    async fn relay_ends(&self, relay: &Relay) -> Result<Option<Ends>, Error> {
+        let Some(own) = relay.members.get(&relay.member) else { return Ok(None) };
+        let peers = relay.peers().map(|(_, address)| address.clone()).collect();
+        let span = Span { own: own.clone(), peers, ..Span::default() };
+        // The tunnels of the bridges have the same ends, and report what is wrong with them.
+        Ok(self.ends(&span, &self.list_links().await?, &mut Vec::new()).await)
+    }
+}
+
+/// Returns the index of the link.
+async fn ensure_link(name: &IfName, relay: &Relay, ends: &Ends) -> Result<u32, Error> {
+    let own = Endpoint::of(relay.member);
+    let link = make(name, VXLAN_ID, ends.local, name).await?;
+    flood_to(name, link.index, &ends.peers).await?;
+    if link.mac != Some(own.mac()) || link.mtu != relay.mtu || !link.up {
+        let change = Change { mac: Some(own.mac()), mtu: Some(relay.mtu), up: true, ..Change::default() };
+        netlink::change(link.index, change).await.map_err(failed(name, "change it"))?;
+    }
+    sysctl::prepare_relay(name, relay.has_ipv6());
+    let mut addresses = vec![IpNet::V4(Ipv4Net::new_assert(own.ipv4(), SUBNET.prefix_len()))];
+    if relay.has_ipv6() {
+        addresses.push(IpNet::V6(Ipv6Net::new_assert(own.ipv6(), 64)));
+    }
+    for address in addresses {
+        netlink::add_address(link.index, address).await.map_err(failed(name, "add an address"))?;
+    }
+    Ok(link.index)
+}
+
+fn chains(relay: &Relay) -> Vec<String> {
+    // The link is no way for guests or others to reach the members themselves.
+    let to_members = [format!("oifname \"{INTERFACE}\" ip daddr {SUBNET} drop")];
+    let guard = hooked("guard", "filter hook forward priority filter", &to_members);
+    if relay.forwards.is_empty() {
+        return guard.into_iter().collect();
+    }
+    let forwards: Vec<String> = forward::in_order(&relay.forwards).map(|one| forward::rule_if(one, "")).collect();
+    // br_netfilter also shows the frames of a LAN that only pass through a bridge. There is no route back to those.
+    let from_routed = ["fib saddr . iif oif exists jump forwards".to_owned()];
+    let mut arriving = Vec::new();
+    for peer in relay.peers().map(|(id, _)| Endpoint::of(*id)) {
+        let record = format!("ct mark set ct mark and {:#010x} or {:#010x}", !MARK_BITS, peer.mark());
+        arriving.push(format!("ct direction original ether saddr {} {record}", peer.mac()));
+    }
+    let incoming = [format!("iifname \"{INTERFACE}\" goto arriving"), "goto choose_member".to_owned()];
+    // The tunnel's own packet inherits the mark, and would be routed into the tunnel again.
+    let unmark = [format!("oifname \"{INTERFACE}\" meta mark set 0")];
+    let hooks = [
+        guard,
+        hooked("inward", "nat hook prerouting priority dstnat + 1", &from_routed),
+        hooked("inward_own", "nat hook output priority -99", &["jump forwards".to_owned()]),
+        hooked("steer", "filter hook prerouting priority dstnat + 10", &incoming),
+        hooked("steer_own", "route hook output priority -90", &["goto choose_member".to_owned()]),
+        hooked("sources", "nat hook postrouting priority srcnat - 10", &sources(relay)),
+        hooked("clear_mark", "filter hook postrouting priority srcnat + 10", &unmark),
+    ];
+    let called =
+        [chain("forwards", &forwards), chain("arriving", &arriving), chain("choose_member", &choose_member(relay))];
+    called.into_iter().chain(hooks.into_iter().flatten()).collect()
+}
+
+fn is_relayed() -> String {
+    format!("ct mark and {PREFIX_BITS:#010x} == {MARK_PREFIX:#010x}")
+}
+
+/// Marks the packets that have to go to another member.
+fn choose_member(relay: &Relay) -> Vec<String> {
+    let mut rules = vec![format!("ct direction reply {} meta mark set ct mark and {MARK_BITS:#010x}", is_relayed())];
+    for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
+        let targets = relay.targets.iter().filter(|(target, _)| target.is_ipv4() == is_ipv4);
+        let marks: Vec<String> =
+            targets.map(|(target, id)| format!("{target} : {:#010x}", Endpoint::of(*id).mark())).collect();
+        if !marks.is_empty() {
+            rules.push(format!("ct direction original ct status dnat meta mark set {family} daddr map {}", set(marks)));
+        }
+    }
+    rules
+}
+
+fn sources(relay: &Relay) -> Vec<String> {
+    // Keeps the NAT of other bridges from choosing an address that the other member has too.
+    let keep = |family: &str| format!("oifname \"{INTERFACE}\" snat {family} to {family} saddr");
+    let mut rules = vec![keep("ip"), keep("ip6")];
+    for subnet in &relay.subnets {
+        // A guest would answer its neighbour directly, and not from the address that the neighbour has contacted.
+        let family = if subnet.addr().is_ipv4() { "ip" } else { "ip6" };
+        rules.push(format!("{} {family} saddr {subnet} {family} daddr {subnet} masquerade", is_relayed()));
+    }
+    rules
+}

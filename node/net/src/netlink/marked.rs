@@ -1,0 +1,73 @@
+//! Routing by packet mark: each mark has a rule, and a table with the same number that has one default route.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
+use rtnetlink::{RouteMessageBuilder, RuleMessageBuilder};
+
+use super::{dump, with};
+
+/// After the local table, and before the rules of VPN programs.
+const PRIORITY: u32 = 84;
+
+/// Packets with this mark go to this gateway.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MarkedRoute {
+    pub(crate) mark: u32,
+    pub(crate) gateway: IpAddr,
+}
+
+impl MarkedRoute {
+    fn is_rule(&self, rule: &RuleMessage) -> bool {
+        mark(rule) == Some(self.mark) && (rule.header.family == AddressFamily::Inet) == self.gateway.is_ipv4()
+    }
+
+    fn rule(&self) -> RuleMessage {
+        let mark = self.mark;
+        if self.gateway.is_ipv4() {
+            RuleMessageBuilder::<Ipv4Addr>::new().priority(PRIORITY).fw_mark(mark).table_id(mark).build()
+        } else {
+            RuleMessageBuilder::<Ipv6Addr>::new().priority(PRIORITY).fw_mark(mark).table_id(mark).build()
+        }
+    }
+}
+
+/// Adds these routes through a link. Their rules must follow.
+pub(crate) async fn add_routes(index: u32, routes: &[MarkedRoute]) -> io::Result<()> {
+    for route in routes {
+        let message = RouteMessageBuilder::<IpAddr>::new_static().gateway(route.gateway).output_interface(index);
+        let message = message.table_id(route.mark).build();
+        with(async |handle| handle.route().replace(message).execute().await).await?;
+    }
+    Ok(())
+}
+
+/// Adds the rules of these routes, and removes the other rules whose mark `is_ours`.
+pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> bool) -> io::Result<()> {
+    let mut present = dump(|handle| handle.rule().dump().match_family(AddressFamily::Unspec).execute()).await?;
+    present.retain(|rule| mark(rule).is_some_and(is_ours));
+    for route in routes {
+        if !present.iter().any(|rule| route.is_rule(rule)) {
+            with(async |handle| handle.rule().add(route.rule()).execute().await).await?;
+        }
+    }
+    for rule in present {
+        if !routes.iter().any(|route| route.is_rule(&rule)) {
+            with(async |handle| handle.rule().del(rule).execute().await).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The mark of a rule that has our priority.
+fn mark(rule: &RuleMessage) -> Option<u32> {
+    if !rule.attributes.contains(&RuleAttribute::Priority(PRIORITY)) {
+        return None;
+    }
+    rule.attributes.iter().find_map(|attribute| match attribute {
+        RuleAttribute::FwMark(mark) => Some(*mark),
+        _ => None,
+    })
+}

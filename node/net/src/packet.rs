@@ -1,0 +1,92 @@
+//! Ethernet frames that this host builds itself. The calls of [`PacketSocket`] block.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, sockopt};
+use nix::sys::time::TimeVal;
+
+use crate::{HwAddr, IfName};
+
+const ARP: [u8; 2] = [0x08, 0x06];
+const ARP_REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
+const ARP_REPLY: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 2];
+const IPV6: [u8; 2] = [0x86, 0xdd];
+/// Length of the Ethernet header.
+pub(crate) const HEADER: usize = 14;
+
+/// Sends and receives the frames of one interface.
+pub(crate) struct PacketSocket(OwnedFd);
+
+impl PacketSocket {
+    pub(crate) fn open(interface: &IfName) -> io::Result<Self> {
+        let entries = nix::ifaddrs::getifaddrs()?.filter(|entry| entry.interface_name == interface.as_str());
+        let address = entries.filter_map(|entry| entry.address).find_map(|address| address.as_link_addr().copied());
+        let socket =
+            socket::socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll)?;
+        socket::bind(socket.as_raw_fd(), &address.ok_or(Errno::ENODEV)?)?;
+        socket::setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(0, 50_000))?;
+        Ok(Self(socket))
+    }
+
+    pub(crate) fn send(&self, frame: &[u8]) -> io::Result<()> {
+        socket::send(self.0.as_raw_fd(), frame, MsgFlags::empty())?;
+        Ok(())
+    }
+
+    /// Waits briefly for a frame. If that is an ARP reply, returns the address of its sender.
+    pub(crate) fn receive_arp_reply(&self) -> io::Result<Option<Ipv4Addr>> {
+        let mut frame = [0; 42];
+        match socket::recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty()) {
+            Ok(_) if frame[12..HEADER] == ARP && frame[HEADER..22] == ARP_REPLY => {
+                Ok(Some(Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31])))
+            }
+            Ok(_) | Err(Errno::EAGAIN | Errno::EINTR) => Ok(None),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+}
+
+/// An ARP request (RFC 826).
+pub(crate) struct ArpRequest {
+    /// The addresses in the Ethernet header.
+    pub(crate) source: HwAddr,
+    pub(crate) destination: HwAddr,
+    pub(crate) sender_mac: HwAddr,
+    pub(crate) sender: Ipv4Addr,
+    pub(crate) target: Ipv4Addr,
+}
+
+impl ArpRequest {
+    pub(crate) fn frame(&self) -> Vec<u8> {
+        let header = [&self.destination.0[..], &self.source.0, &ARP].concat();
+        [&header[..], &ARP_REQUEST, &self.sender_mac.0, &self.sender.octets(), &[0; 6], &self.target.octets()].concat()
+    }
+}
+
+/// An unsolicited neighbour advertisement (RFC 4861, 7.2.6) from `source`, which says that `owner` has `address`.
+pub(crate) fn advertisement(source: HwAddr, owner: HwAddr, address: Ipv6Addr) -> Vec<u8> {
+    const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+    const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+    const ICMPV6: u8 = 58;
+    const LENGTH: u8 = 32;
+    const ADVERTISEMENT_WITH_OVERRIDE: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
+    const LINK_LAYER_OPTION: [u8; 2] = [2, 1];
+    let addresses = [address.octets(), ALL_NODES.octets()].concat();
+    let mut message = [&ADVERTISEMENT_WITH_OVERRIDE[..], &address.octets(), &LINK_LAYER_OPTION, &owner.0].concat();
+    let sum = checksum(&[&addresses[..], &[0, LENGTH, 0, ICMPV6], &message].concat());
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    [&ALL_NODES_MAC[..], &source.0, &IPV6, &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255], &addresses, &message].concat()
+}
+
+/// The Internet checksum (RFC 1071) of an even number of bytes.
+fn checksum(bytes: &[u8]) -> u16 {
+    let (words, _) = bytes.as_chunks::<2>();
+    let add = |sum: u16, word: &[u8; 2]| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    };
+    !words.iter().fold(0, add)
+}
