@@ -1,5 +1,6 @@
 //! The cluster as a whole: create, join, leave.
 
+pub mod ca_rotation;
 mod evacuation;
 mod fence;
 pub mod group;
@@ -10,7 +11,7 @@ use std::net::SocketAddr;
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::keys::cluster::ACME_DOMAIN;
-use basalt_model::{Command, Fingerprint, MemberName, secrets};
+use basalt_model::{Command, Fingerprint, MemberName, pem, secrets};
 use basalt_port::{Bootstrap, JoinTicket};
 use basalt_types::cluster::{Certificate, Cluster, JoinToken, Put, WebCertificate};
 use serde_json::Map;
@@ -130,8 +131,9 @@ pub async fn certificate<E: ToString>(
     body: Certificate,
     serves: fn(&str, &str) -> Result<(), E>,
 ) -> Outcome {
-    let (certificate, key) = (body.cluster_certificate, body.cluster_certificate_key);
-    check_pair([("cluster_certificate", &certificate), ("cluster_certificate_key", &key)], serves)?;
+    let key = body.cluster_certificate_key;
+    let pair = [("cluster_certificate", body.cluster_certificate.as_str()), ("cluster_certificate_key", key.as_str())];
+    let certificate = checked_chain(pair, serves)?;
     call.propose(Command::Cluster(ClusterCommand::SetApiCertificate { certificate, key })).await?;
     call.happened("cluster-certificate-updated", "/1.0/cluster/certificate".into(), None);
     outcome::done()
@@ -146,22 +148,28 @@ pub async fn web_certificate<E: ToString>(
     if ACME_DOMAIN.of(&call.view.config).is_some() {
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
-    check_pair([("certificate", &certificate), ("key", &key)], serves)?;
+    let certificate = checked_chain([("certificate", &certificate), ("key", &key)], serves)?;
     let uploaded = secrets::WebCertificate { certificate, key, order: String::new() };
     call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(uploaded))).await?;
     call.happened("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
     outcome::done()
 }
 
-/// Checks a certificate and its key, each with the name of its field.
-fn check_pair<E: ToString>(pair: [(&str, &str); 2], serves: fn(&str, &str) -> Result<(), E>) -> Result<(), Error> {
+/// Checks a certificate and its key, each with the name of its field. Returns the chain without anything else that
+/// its file holds, such as the key.
+fn checked_chain<E: ToString>(
+    pair: [(&str, &str); 2],
+    serves: fn(&str, &str) -> Result<(), E>,
+) -> Result<String, Error> {
     if let Some((field, _)) = pair.iter().find(|(_, text)| text.is_empty()) {
         return Err(Error::invalid(*field, "is missing"));
     }
     let [(certificate_field, certificate), (key_field, key)] = pair;
-    let der = token::pem_der(certificate).ok_or_else(|| Error::invalid(certificate_field, "is not PEM"))?;
+    let chain = pem::certificates(certificate);
+    let der = token::pem_der(&chain).ok_or_else(|| Error::invalid(certificate_field, "is not PEM"))?;
     crate::identity::check_certificate(&der).map_err(|why| Error::invalid(certificate_field, why))?;
-    serves(certificate, key).map_err(|why| Error::invalid(key_field, why))
+    serves(&chain, key).map_err(|why| Error::invalid(key_field, why))?;
+    Ok(chain)
 }
 
 #[cfg(test)]

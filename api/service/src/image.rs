@@ -50,7 +50,7 @@ fn render(view: &StateView, image: &Image) -> wire::Image {
             .collect(),
         update_source: image.update_source.as_ref().map(|source| wire::UpdateSource {
             alias: source.alias.clone(),
-            certificate: source.certificate.clone(),
+            certificate: basalt_model::pem::without_private_keys(&source.certificate),
             protocol: source.protocol.as_str().into(),
             server: source.server.clone(),
             image_type: source.kind.map(Kind::as_str).unwrap_or_default().into(),

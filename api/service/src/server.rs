@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use basalt_model::command::ClusterCommand;
-use basalt_model::{ClusterState, Command, keys};
+use basalt_model::exposed_keys::CERTIFICATE_KEYS;
+use basalt_model::{ClusterState, Command, keys, pem};
 use basalt_types::Map;
 use basalt_types::server::Put;
 use serde_json::Value;
@@ -26,6 +27,11 @@ const MEMBER_KEYS: [&str; 3] = [
 
 pub fn shown_config(call: &Call) -> Map {
     let mut config = call.view.config.clone();
+    for key in CERTIFICATE_KEYS {
+        if let Some(value) = config.get_mut(key) {
+            *value = pem::without_private_keys(value);
+        }
+    }
     let at = address::of(call);
     if !at.is_empty() {
         config.insert(address::KEY.into(), at);
@@ -46,6 +52,7 @@ pub async fn set_config(call: &mut Call, body: Put, replace: bool) -> Result<(Ma
         wanted.insert(key.clone(), scalar(&key, value)?);
     }
     spec::unsupported::server(&wanted)?;
+    keep_only_certificates(&mut wanted, &shown, &call.view.config)?;
     let mut moved = address::take(call, &mut wanted)?;
     if !call.view.initialised() {
         bootstrap::begin(&call.service, moved.take()).await?;
@@ -64,6 +71,25 @@ pub async fn set_config(call: &mut Call, body: Put, replace: bool) -> Result<(Ma
     let expect = Some(call.view.config_generation);
     call.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect })).await?;
     Ok((own, moved))
+}
+
+/// Removes private keys from the values in `wanted` that are certificates.
+fn keep_only_certificates(wanted: &mut Map, shown: &Map, stored: &Map) -> Result<(), Error> {
+    for key in CERTIFICATE_KEYS {
+        let Some(value) = wanted.get_mut(key).filter(|value| !value.is_empty()) else { continue };
+        if let Some(stored) = stored.get(key)
+            && shown.get(key) == Some(&*value)
+        {
+            // A key in it is removed at the end of the upgrade, which also raises the warning.
+            value.clone_from(stored);
+            continue;
+        }
+        *value = pem::certificates(value);
+        if value.is_empty() {
+            return Err(Error::invalid(format!("config.{key}"), "must be a certificate in PEM format"));
+        }
+    }
+    Ok(())
 }
 
 /// Completes [`set_config`] once the keys of this member are stored.

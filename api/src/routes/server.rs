@@ -110,7 +110,7 @@ fn public(call: &HttpCall) -> Server {
 
 fn environment(call: &HttpCall) -> Environment {
     let host = call.ports.membership.host();
-    let certificate = call.view.secrets.api_certificate.clone();
+    let certificate = basalt_model::pem::without_private_keys(&call.view.secrets.api_certificate);
     let address = address::of(call);
     let pools = call.view.pools.values().map(|p| p.kind.as_str());
     let mut used: Vec<&str> = pools.collect();

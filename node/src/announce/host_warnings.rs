@@ -117,6 +117,7 @@ impl HostWarnings {
             | Kind::AuditRetention
             | Kind::LostDisk
             | Kind::DeferredChange
+            | Kind::ExposedKey
             | Kind::TrafficLimit => false,
         };
         let own = |cause: &Cause| cause.reported_by_member() && cause.node == Some(self.me) && known(cause);

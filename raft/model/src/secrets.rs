@@ -4,9 +4,12 @@
 //! client sees the same certificate on every member. The state, its log and its snapshots are therefore secret: files
 //! have mode 0600, directories mode 0700.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+use crate::ca_rotation::Rotation;
 
 /// Certificates and keys as PEM. `Debug` never shows a key.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -21,6 +24,20 @@ pub struct Secrets {
     /// Certificate that answers the pending TLS-ALPN-01 challenge. The authority may connect to any member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_challenge: Option<WebCertificate>,
+    /// Level 11: the replacement of the CA, while it is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Box<Rotation>>,
+    /// Level 11: the certificates that were shown with a private key, each with what identifies that key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exposed: BTreeMap<ShownCertificate, String>,
+}
+
+/// A certificate that the API shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ShownCertificate {
+    Api,
+    OvnClient,
+    OvnAuthority,
 }
 
 impl fmt::Debug for Secrets {

@@ -10,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::{NodeId, ProjectName, Timestamp, WarningId};
 
 /// Type of problem.
@@ -58,6 +58,8 @@ pub enum Kind {
     TrafficLimit,
     /// Level 10: a running guest gets a change of its configuration only at its next start.
     DeferredChange,
+    /// Level 11: a private key that was shown as part of a certificate is still in use.
+    ExposedKey,
 }
 
 impl Kind {
@@ -83,6 +85,7 @@ impl Kind {
             Kind::LostDisk => "Disk kept after failover",
             Kind::TrafficLimit => "Traffic limit reached",
             Kind::DeferredChange => "Change waits for a restart",
+            Kind::ExposedKey => "Private key was exposed",
             Kind::AuditFailure => "Audit log cannot be written",
             Kind::AuditRetention => "Audit log too small",
             Kind::WebCertificate => "Web certificate missing or expiring",
@@ -110,6 +113,7 @@ impl Kind {
             | Kind::FailoverMemory
             | Kind::LostDisk => LEVEL_9,
             Kind::AuditFailure | Kind::AuditRetention => LEVEL_10,
+            Kind::ExposedKey => LEVEL_11,
             Kind::WebCertificate | Kind::TrafficLimit | Kind::DeferredChange => LEVEL_10,
         }
     }
@@ -126,6 +130,7 @@ impl Kind {
             | Kind::BackupFailure
             | Kind::BackupUnusable
             | Kind::AuditFailure
+            | Kind::ExposedKey
             | Kind::Failover => "high",
             Kind::InstanceFailure
             | Kind::ImageReplicas
@@ -176,6 +181,7 @@ impl Cause {
             | Kind::BackupUnusable
             | Kind::LostDisk
             | Kind::DeferredChange
+            | Kind::ExposedKey
             | Kind::TrafficLimit => false,
         }
     }

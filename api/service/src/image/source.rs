@@ -109,7 +109,7 @@ fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     let update = UpdateSource {
         server,
         protocol,
-        certificate: source.certificate.clone(),
+        certificate: basalt_model::pem::without_private_keys(&source.certificate),
         alias: alias.clone(),
         kind: kind(&source.image_type)?,
         project: source.project.clone(),

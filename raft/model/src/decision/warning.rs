@@ -58,6 +58,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
     backups(state, &mut found);
     lost_disks(state, &mut found);
     traffic_limits(state, &mut found);
+    crate::exposed_keys::warn(state, &mut found);
     found
 }
 

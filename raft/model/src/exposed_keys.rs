@@ -1,0 +1,128 @@
+//! Private keys that release 0.1.0 has stored as part of a certificate, and so has shown to those who could read it.
+//!
+//! They are removed when the cluster reaches level 11, from which no member stores one. A warning lasts until the key is
+//! replaced.
+
+use std::collections::BTreeMap;
+
+use crate::keys::cluster::{NETWORK_OVN_CA_CERT, NETWORK_OVN_CLIENT_CERT, NETWORK_OVN_CLIENT_KEY};
+use crate::secrets::ShownCertificate;
+use crate::warning::{Cause, Kind};
+use crate::{ClusterState, pem};
+
+/// Keys of the cluster's configuration whose values are certificates.
+pub const CERTIFICATE_KEYS: [&str; 2] = [NETWORK_OVN_CA_CERT.name(), NETWORK_OVN_CLIENT_CERT.name()];
+
+/// Returns a text that changes when the key of the certificate is replaced.
+fn in_use(state: &ClusterState, certificate: ShownCertificate) -> String {
+    let setting = |key: &str| state.config.get(key).map_or("", String::as_str);
+    match certificate {
+        ShownCertificate::Api => pem::private_key(&state.secrets.api_key),
+        ShownCertificate::OvnClient => pem::private_key(setting(NETWORK_OVN_CLIENT_KEY.name())),
+        // The cluster does not have this key.
+        ShownCertificate::OvnAuthority => pem::certificates(setting(NETWORK_OVN_CA_CERT.name())),
+    }
+}
+
+/// Removes the private keys from a certificate, and returns whether there was one.
+fn strip(certificate: &mut String) -> bool {
+    let has_key = pem::has_private_key(certificate);
+    *certificate = pem::without_private_keys(certificate);
+    has_key
+}
+
+/// Removes the private keys from all stored certificates, and notes those that the API has shown.
+pub(crate) fn remove(state: &mut ClusterState) {
+    let mut strip_setting = |key: &str| state.config.get_mut(key).is_some_and(strip);
+    let stripped = [
+        (ShownCertificate::OvnClient, strip_setting(NETWORK_OVN_CLIENT_CERT.name())),
+        (ShownCertificate::OvnAuthority, strip_setting(NETWORK_OVN_CA_CERT.name())),
+        (ShownCertificate::Api, strip(&mut state.secrets.api_certificate)),
+    ];
+    for (certificate, had_key) in stripped {
+        if had_key {
+            let key = in_use(state, certificate);
+            state.secrets.exposed.insert(certificate, key);
+        }
+    }
+    // Only the certificates in it were ever served.
+    if let Some(web) = &mut state.secrets.web {
+        strip(&mut web.certificate);
+    }
+}
+
+/// Adds a warning for the exposed keys that are still in use.
+pub(crate) fn warn(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+    for (certificate, key) in &state.secrets.exposed {
+        if key.is_empty() || *key != in_use(state, *certificate) {
+            continue;
+        }
+        let (entity, advice) = match certificate {
+            ShownCertificate::Api => (
+                "/1.0/cluster/certificate",
+                "The private key of the API was stored with its certificate, so all trusted clients could read it: \
+                 create a new key and certificate, and run `basalt cluster update-certificate`"
+                    .to_owned(),
+            ),
+            ShownCertificate::OvnClient => (
+                NETWORK_OVN_CLIENT_CERT.name(),
+                format!(
+                    "A private key was stored in {NETWORK_OVN_CLIENT_CERT}, so viewers of the server could read it: \
+                     set a new certificate and a new {NETWORK_OVN_CLIENT_KEY}"
+                ),
+            ),
+            ShownCertificate::OvnAuthority => (
+                NETWORK_OVN_CA_CERT.name(),
+                format!(
+                    "A private key was stored in {NETWORK_OVN_CA_CERT}, so viewers of the server could read it: \
+                     replace the CA of OVN's databases"
+                ),
+            ),
+        };
+        found.insert(Cause { kind: Kind::ExposedKey, project: None, entity: entity.to_owned(), node: None }, advice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::ClusterCommand;
+    use crate::decision::warning::causes;
+    use crate::level::{LEVEL_10, LEVEL_11};
+    use crate::{Command, Timestamp};
+
+    const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+
+    fn key(body: &str) -> String {
+        format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n")
+    }
+
+    fn set(state: &mut ClusterState, certificate: &str, key: &str) {
+        let set = ClusterCommand::SetApiCertificate { certificate: certificate.into(), key: key.into() };
+        state.apply(&Command::Cluster(set)).unwrap();
+    }
+
+    fn warned(state: &ClusterState) -> Vec<String> {
+        let all = causes(state, &[], Timestamp(1)).into_keys();
+        all.filter(|cause| cause.kind == Kind::ExposedKey).map(|cause| cause.entity).collect()
+    }
+
+    #[test]
+    fn stored_keys_go_with_the_upgrade_and_warn_until_they_are_replaced() {
+        let mut state = ClusterState { feature_level: LEVEL_10, ..ClusterState::default() };
+        let both = key("T0xE") + CERTIFICATE;
+        set(&mut state, &both, &both);
+        state.config.insert(NETWORK_OVN_CA_CERT.name().into(), both.clone());
+        assert_eq!(state.secrets.api_certificate, both, "members of release 0.1.0 store the same");
+
+        state.apply(&Command::Cluster(ClusterCommand::RaiseFeatureLevel { level: LEVEL_11 })).unwrap();
+        assert_eq!(state.secrets.api_certificate, CERTIFICATE);
+        assert_eq!(state.config[NETWORK_OVN_CA_CERT.name()], CERTIFICATE);
+        assert_eq!(warned(&state), ["/1.0/cluster/certificate", NETWORK_OVN_CA_CERT.name()]);
+        state.config.clear();
+        set(&mut state, CERTIFICATE, &key("T0xE"));
+        assert_eq!(warned(&state), ["/1.0/cluster/certificate"], "it is the same key");
+        set(&mut state, CERTIFICATE, &key("TkVX"));
+        assert!(warned(&state).is_empty());
+    }
+}
