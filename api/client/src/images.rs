@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path as FilePath, PathBuf};
 
 use basalt_types::Map;
@@ -288,7 +289,9 @@ impl Partial {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(writing(&at, error)),
             Ok(()) | Err(_) => {}
         }
-        let mut file = File::create_new(&at).map_err(|source| writing(&at, source))?;
+        // Exports hold the data of guests, and so may images.
+        let created = File::options().write(true).create_new(true).mode(0o600).open(&at);
+        let mut file = created.map_err(|source| writing(&at, source))?;
         // Freeing a large block raises glibc's trim threshold (see mallopt(3)). Otherwise, the memory of each chunk is
         // returned to the kernel and faulted in again.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(DEPTH << 20)));

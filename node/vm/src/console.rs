@@ -1,7 +1,8 @@
 //! The first serial port: a byte stream for the attached client, and a log file of everything the guest prints.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use async_trait::async_trait;
@@ -67,7 +68,9 @@ pub fn rotate(directory: &Directory) -> io::Result<()> {
         Ok(_) => return Ok(()),
         Err(error) => return ignore_missing(Err(error)),
     }
-    std::fs::write(directory.file("console.old"), tail(&path)?)?;
+    let mut old =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(directory.file("console.old"))?;
+    old.write_all(&tail(&path)?)?;
     File::options().write(true).open(path)?.set_len(0)
 }
 

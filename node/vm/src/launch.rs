@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -84,7 +85,7 @@ impl Launch<'_> {
     /// Returns once the program has been started. Whether it works shows on its socket and in its log.
     pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let failed = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
-        let log = File::options().create(true).append(true).open(self.log).map_err(failed)?;
+        let log = File::options().create(true).append(true).mode(0o600).open(self.log).map_err(failed)?;
         let errors = log.try_clone().map_err(failed)?;
         let groups = self.groups.iter().map(|path| path.to_string_lossy().into_owned());
         let invocation = Invocation::new("setsid")

@@ -2,7 +2,9 @@
 
 mod viewer;
 
-use std::io::{self, IsTerminal};
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
@@ -61,7 +63,9 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     }
     if let Some(file) = args.screenshot {
         let picture = client.screenshot(&args.name).await?;
-        return std::fs::write(&file, picture).with_context(|| format!("cannot write {}", file.display()));
+        let created = File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);
+        let written = created.and_then(|mut created| created.write_all(&picture));
+        return written.with_context(|| format!("cannot write {}", file.display()));
     }
     let protocol = match args.kind {
         Kind::Console => args.vga.then_some(ScreenProtocol::Spice),

@@ -64,6 +64,7 @@ fn an_export_is_a_whole_file_or_none() {
     assert_eq!((code, files), (0, 1), "{said}");
     let file = directory.join("c1.tar.gz");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "a backup");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
     let requests = running.requests();
     let (_, path, body) = requests.iter().find(|(method, ..)| method == "POST").unwrap();
     assert_eq!((path.as_str(), &body["instance_only"]), ("/1.0/instances/c1/backups", &json!(true)));

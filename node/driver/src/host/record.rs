@@ -12,6 +12,7 @@
 //! everything else here.
 
 use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
@@ -147,7 +148,8 @@ impl Directory {
     pub fn write_if_changed(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.file(name);
         match std::fs::read(&path) {
-            Ok(old) if old == text.as_bytes() => Ok(()),
+            // Release 0.1.0 has left these files readable for all.
+            Ok(old) if old == text.as_bytes() && path.metadata()?.mode() & 0o077 == 0 => Ok(()),
             Ok(_) => replace_without_sync(&path, text.as_bytes()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => replace_without_sync(&path, text.as_bytes()),
             Err(error) => Err(error),
@@ -188,7 +190,9 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 fn replace_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let next = path.with_extension("next");
-    std::fs::write(&next, bytes)?;
+    // Every user can traverse the directory, and a container's configuration has its environment.
+    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+    io::Write::write_all(&mut file, bytes)?;
     std::fs::rename(&next, path)
 }
 

@@ -1,6 +1,7 @@
 //! Preparing and starting guests. The order of writes lets a later driver recover from a crash at any point.
 
-use std::os::unix::fs::DirBuilderExt;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -111,7 +112,8 @@ impl LxcDriver {
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
         let failed = |error| step(id, "check the config")(error);
-        std::fs::write(&file, config).map_err(failed)?;
+        let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);
+        created.and_then(|mut created| created.write_all(config.as_bytes())).map_err(failed)?;
         let [path, rcfile] = [&self.lxc_path, &file].map(|path| path.to_string_lossy());
         let args = ["-P", &path, "-n", &name, "-s", "--rcfile", &rcfile, "-o", "/dev/stderr", "-l", "ERROR"];
         let read = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
