@@ -117,8 +117,7 @@ fn of_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &StateView)
         }
         Some(Origin::Tls { certificate, remote }) => Ok(tls(certificate.as_ref(), *remote, view)),
         Some(Origin::Cluster { certificate, remote }) => {
-            let known = view.members.values().any(|m| m.certificate == certificate.fingerprint);
-            if !known {
+            if view.member_with_certificate(certificate.fingerprint.as_str()).is_none() {
                 return Err(Error::NotTrusted);
             }
             let seen = match headers.get(FORWARDED) {

@@ -23,6 +23,7 @@ use basalt_model::{Cluster, StateView};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 
+use crate::ca_rotation::Credentials;
 use crate::config::Config;
 use crate::peer::heartbeat::unheard;
 use build::{Built, build, raft_options};
@@ -52,7 +53,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let listeners = listen::open(&config, &api, &raft, &services).await?;
     guest_api::answer(&api, &services);
     hand_over_when_unheard(&raft, &services);
-    member::when_identified(services, identity, listeners.cluster_tls.clone());
+    let credentials =
+        Credentials { raft: raft.clone(), peers: services.peers.clone(), cluster_tls: listeners.cluster_tls.clone() };
+    member::when_identified(services, identity, credentials);
     stop_when_removed(&raft, &supervisor);
 
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -64,11 +67,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     let host_stops = host_is_stopping(&HostRunner).await;
     tracing::info!("stopping; guests {}", if host_stops { "stop with their host" } else { "keep running" });
-    if host_stops {
-        keep_on_owner(&*cluster, supervisor.shutdown(), &config.state_dir).await;
-    }
+    keep_on_owner(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     tokio::join!(raft.announce_shutdown(), raft.leave_leadership());
-    let drain = if guard::is_alive(&config.state_dir) { SHORT_DRAIN } else { DRAIN };
+    let drain = if guard::presence(&config.state_dir).await == guard::Presence::Alive { SHORT_DRAIN } else { DRAIN };
     if tokio::time::timeout(drain, api.drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }

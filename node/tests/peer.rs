@@ -52,6 +52,7 @@ impl Bed {
             key: request.key,
             certificate: certificate.clone(),
             ca_certificate,
+            next: None,
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cluster_address = listener.local_addr().unwrap().to_string();

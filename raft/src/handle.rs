@@ -53,6 +53,8 @@ pub struct RaftCluster {
     running: watch::Sender<Option<Arc<Core>>>,
     /// Serialises slow changes of `state`.
     changing: tokio::sync::Mutex<()>,
+    /// The identity, if a rotation of the CA has changed it since the start.
+    rotated: arc_swap::ArcSwapOption<NodeIdentity>,
 }
 
 #[derive(Debug)]
@@ -85,6 +87,7 @@ impl RaftCluster {
             state: Mutex::new(State::Fresh),
             running: watch::Sender::default(),
             changing: tokio::sync::Mutex::default(),
+            rotated: arc_swap::ArcSwapOption::empty(),
             options,
         });
         if let Some(identity) = identity {
@@ -146,11 +149,29 @@ impl RaftCluster {
 
     /// This member's identity; `None` on an uninitialised host.
     pub fn identity(&self) -> Option<Arc<NodeIdentity>> {
+        if let Some(rotated) = self.rotated.load_full() {
+            return Some(rotated);
+        }
         match &*self.state() {
             State::Fresh => None,
             State::Running(core) => Some(Arc::clone(&core.identity)),
             State::Stopped(identity, _) => Some(Arc::clone(identity)),
         }
+    }
+
+    /// Stores another key and other certificates for this member, and uses them for Raft's new connections.
+    pub async fn replace_identity(&self, identity: NodeIdentity) -> Result<(), Error> {
+        let _one = self.changing.lock().await;
+        let tls = crate::tls::client_config(&identity)?;
+        let directory = self.options.identity_dir.clone();
+        let store = move || identity.replace(&directory).map(|()| identity);
+        let stored = basalt_runtime::spawn_blocking("store the identity", store).await;
+        let identity = stored.map_err(|panicked| Error::Engine(panicked.to_string()))??;
+        self.rotated.store(Some(Arc::new(identity)));
+        if let Ok(core) = self.core() {
+            core.dialer.identify(&tls);
+        }
+        Ok(())
     }
 
     /// Changes when a leader is found, lost or replaced.
@@ -236,6 +257,7 @@ impl RaftCluster {
     }
 
     async fn start_core(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
+        let identity = self.rotated.load_full().map_or(identity, Arc::unwrap_or_clone);
         let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
         *self.state() = State::Running(Arc::clone(&core));
         let tasks = &self.supervisor;

@@ -1,7 +1,8 @@
 //! This member's identity: its id, its cluster, its key and certificates, in a directory of their own.
 //!
 //! The file with the ids is written last, after the log exists: a member with an identity has a log, and a host without
-//! an identity is uninitialized, whatever other files it has.
+//! an identity is uninitialized, whatever other files it has. A rotation of the CA changes the key and the certificates
+//! together, so from then on one file holds them.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -9,9 +10,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use basalt_model::NodeId;
+use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::pki::KeyAndCertificate;
 
 /// A member's identity. `Debug` never shows the key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,8 +25,11 @@ pub struct NodeIdentity {
     pub key: String,
     /// PEM of its certificate, from the cluster's CA.
     pub certificate: String,
-    /// PEM of the CA's certificate.
+    /// PEM of the CA's certificate; during a rotation, of the old and the new one.
     pub ca_certificate: String,
+    /// What the member will present later in a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<KeyAndCertificate>,
 }
 
 impl std::fmt::Debug for NodeIdentity {
@@ -39,6 +45,7 @@ const IDS: &str = "identity.json";
 const KEY: &str = "node.key";
 const CERTIFICATE: &str = "node.crt";
 const CA: &str = "ca.crt";
+const ROTATED: &str = "rotated.json";
 
 #[derive(Serialize, Deserialize)]
 struct Ids {
@@ -55,20 +62,33 @@ impl NodeIdentity {
             Err(error) => return Err(error),
         };
         let ids: Ids = serde_json::from_str(&ids).map_err(|e| Error::damaged(&dir.join(IDS), e.to_string()))?;
+        match read(&dir.join(ROTATED)) {
+            Ok(text) => {
+                return serde_json::from_str(&text).map_err(|e| Error::damaged(&dir.join(ROTATED), e.to_string()));
+            }
+            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
         Ok(Some(NodeIdentity {
             node_id: ids.node_id,
             cluster_id: ids.cluster_id,
             key: read(&dir.join(KEY))?,
             certificate: read(&dir.join(CERTIFICATE))?,
             ca_certificate: read(&dir.join(CA))?,
+            next: None,
         }))
     }
 
     /// Writes the identity. The file with the ids, which makes it valid, is written last and atomically.
     pub fn store(&self, dir: &Path) -> Result<(), Error> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
-        for (name, text) in [(KEY, &self.key), (CERTIFICATE, &self.certificate), (CA, &self.ca_certificate)] {
-            write_private(&dir.join(name), text.as_bytes())?;
+        if self.next.is_some() {
+            self.replace(dir)?;
+        } else {
+            remove(&dir.join(ROTATED))?;
+            for (name, text) in [(KEY, &self.key), (CERTIFICATE, &self.certificate), (CA, &self.ca_certificate)] {
+                write_private(&dir.join(name), text.as_bytes())?;
+            }
         }
         let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
             .expect("numbers and strings can be serialised as JSON");
@@ -78,6 +98,20 @@ impl NodeIdentity {
         fs::rename(&temporary, dir.join(IDS)).map_err(Error::io("rename", &temporary))?;
         sync_dir(dir)
     }
+
+    /// Replaces the key and the certificates atomically.
+    pub(crate) fn replace(&self, dir: &Path) -> Result<(), Error> {
+        let json = serde_json::to_string(self).expect("numbers and strings can be serialised as JSON");
+        let temporary = dir.join("rotated.new");
+        write_private(&temporary, json.as_bytes())?;
+        fs::rename(&temporary, dir.join(ROTATED)).map_err(Error::io("rename", &temporary))?;
+        sync_dir(dir)?;
+        [KEY, CERTIFICATE, CA].into_iter().try_for_each(|name| remove(&dir.join(name)))
+    }
+}
+
+fn remove(path: &Path) -> Result<(), Error> {
+    ignore_missing(fs::remove_file(path)).map_err(Error::io("remove", path))
 }
 
 fn read(path: &Path) -> Result<String, Error> {

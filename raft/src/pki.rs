@@ -7,6 +7,7 @@
 //! Node-to-node traffic accepts only certificates of this CA, over TLS 1.3 only ([`crate::tls`]). A signing request only
 //! brings the public key: the signer decides the names, and ignores those in the request.
 
+use basalt_model::ca_rotation::Authority;
 use basalt_model::secrets::Secrets;
 use basalt_model::{Fingerprint, MemberName, NodeId};
 use rcgen::{
@@ -15,6 +16,7 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
@@ -32,7 +34,7 @@ pub enum Error {
 }
 
 /// A key and its certificate, as PEM. `Debug` never shows the key.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyAndCertificate {
     pub key: String,
     pub certificate: String,
@@ -63,14 +65,14 @@ pub fn make_secrets(cluster: uuid::Uuid, api_names: &[String]) -> Result<Secrets
 }
 
 /// Makes the CA of a cluster.
-pub fn make_ca(cluster: uuid::Uuid) -> Result<KeyAndCertificate, Error> {
+pub fn make_ca(cluster: uuid::Uuid) -> Result<Authority, Error> {
     let failed = |source| Error::Make { what: "the cluster's CA", source };
     let key = new_key("the cluster's CA")?;
     let mut params = params(Vec::new(), &format!("Basalt cluster {cluster}")).map_err(failed)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key).map_err(failed)?;
-    Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
+    Ok(Authority { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
 /// Makes the API certificate: self-signed, with at least one DNS name, because clients written in Go check nothing
@@ -115,6 +117,14 @@ pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
 pub fn sign_node(secrets: &Secrets, csr: &str, id: NodeId, name: &MemberName) -> Result<String, Error> {
     let now = OffsetDateTime::now_utc();
     sign_node_for(secrets, csr, (id, name), (now - BACKDATE, now + Duration::days(365 * YEARS)))
+}
+
+/// Makes a new key for a node, with a certificate of `authority`.
+pub fn make_node(authority: &Authority, id: NodeId, name: &MemberName) -> Result<KeyAndCertificate, Error> {
+    let request = node_request(name)?;
+    let issuer =
+        Secrets { ca_certificate: authority.certificate.clone(), ca_key: authority.key.clone(), ..Secrets::default() };
+    Ok(KeyAndCertificate { certificate: sign_node(&issuer, &request.csr, id, name)?, key: request.key })
 }
 
 pub(crate) fn sign_node_for(

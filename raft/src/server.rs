@@ -3,7 +3,7 @@
 //! Every call is checked first: the connection's certificate must belong to the member that the message names, and that
 //! member must not have been removed. A member that the local replica does not know yet (as far as it knows, the id was
 //! never assigned) is trusted, because its certificate is from the cluster's CA. Leaders and candidates from before a
-//! forced recovery are refused: see [`crate::history`].
+//! forced recovery are refused: see [`crate::history`]. So are members below the feature level of the cluster.
 
 mod frames;
 mod relay;
@@ -29,7 +29,7 @@ use crate::transport::proto::{
     SnapshotChunk,
 };
 use crate::transport::vote::VoteMessage;
-use crate::transport::{MAX_MESSAGE, PeerCertificate, removed};
+use crate::transport::{MAX_MESSAGE, PeerCertificate, level, removed};
 use crate::types::{Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 impl RaftCluster {
@@ -56,7 +56,7 @@ enum Caller {
 
 fn classify(view: &StateView, from: NodeId, certificate: &PeerCertificate) -> Caller {
     match view.members.get(&from) {
-        Some(member) if member.certificate == certificate.0 => Caller::Trusted,
+        Some(_) if view.is_certificate_of(from, certificate.0.as_str()) => Caller::Trusted,
         Some(_) => Caller::WrongCertificate,
         None if view.initialised() && from.0 < view.next_node => Caller::Removed,
         None => Caller::Trusted,
@@ -64,21 +64,32 @@ fn classify(view: &StateView, from: NodeId, certificate: &PeerCertificate) -> Ca
 }
 
 impl Service {
-    fn admit(&self, certificate: Option<&PeerCertificate>, from: u64) -> Result<Arc<Core>, Status> {
+    fn admit(&self, certificate: Option<&PeerCertificate>, from: u64, sender_level: u32) -> Result<Arc<Core>, Status> {
         let core = self.0.core().map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let Some(certificate) = certificate else {
             return Err(Status::unauthenticated("no certificate on this connection"));
         };
-        match classify(&self.0.current(), NodeId(from), certificate) {
-            Caller::Trusted => Ok(core),
+        let view = self.0.current();
+        match classify(&view, NodeId(from), certificate) {
+            Caller::Trusted => level::check(&view, sender_level).map(|()| core),
             // Until it has left the group, the group needs its vote to agree on its removal.
-            Caller::Removed if core.in_group(from) => Ok(core),
+            Caller::Removed if core.in_group(from) => level::check(&view, sender_level).map(|()| core),
             Caller::Removed => Err(removed::refusal(format!("member {from} was removed from the cluster"))),
+            Caller::WrongCertificate if self.may_lack_certificates() => {
+                level::check(&view, sender_level).map(|()| core)
+            }
             Caller::WrongCertificate => {
                 warn!(from, fingerprint = %certificate.0, "rejected a call with the certificate of another member");
                 Err(Status::permission_denied(format!("the certificate does not belong to member {from}")))
             }
         }
+    }
+
+    /// Whether this member trusts a CA that its replica does not have as the only one. The replica may then be too old to
+    /// know the caller's certificate, and only the caller can bring it up to date: this member has restarted during a
+    /// rotation of the CA, or has joined after one and replays the log.
+    fn may_lack_certificates(&self) -> bool {
+        self.0.identity().is_some_and(|identity| identity.ca_certificate != self.0.current().secrets.ca_certificate)
     }
 
     fn message(&self, request: Request<Message>) -> Result<(Arc<Core>, Message), Status> {
@@ -87,7 +98,7 @@ impl Service {
     }
 
     fn checked(&self, certificate: Option<&PeerCertificate>, message: Message) -> Result<(Arc<Core>, Message), Status> {
-        let core = self.admit(certificate, message.from)?;
+        let core = self.admit(certificate, message.from, message.sender_level)?;
         if message.to != core.identity.node_id.0 {
             return Err(Status::failed_precondition(format!(
                 "this is member {}, not {}",
@@ -107,7 +118,7 @@ fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
 }
 
 fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
-    let message: VoteMessage = decode(&message.body)?;
+    let message: VoteMessage = decode(message.content())?;
     let rpc = message.into_request(core.vote());
     if history::is_former_candidate(&rpc, core.applied()) { Err(history::refusal()) } else { Ok(rpc) }
 }
@@ -147,7 +158,7 @@ impl Raft for Service {
 
     async fn transfer_leader(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.message(request)?;
-        let rpc: TransferRequest = decode(&message.body)?;
+        let rpc: TransferRequest = decode(message.content())?;
         reply(&core.raft.handle_transfer_leader(rpc).await.map_err(stopped)?)
     }
 
@@ -163,8 +174,9 @@ impl Raft for Service {
         let Some(Part::Head(head)) = stream.message().await?.and_then(|chunk| chunk.part) else {
             return Err(Status::invalid_argument("a snapshot must begin with a header"));
         };
-        let core = self.admit(certificate.as_ref(), head.from)?;
-        let (vote, meta): (Vote, SnapshotMeta) = (decode(&head.vote)?, decode(&head.meta)?);
+        let core = self.admit(certificate.as_ref(), head.from, head.sender_level)?;
+        let vote: Vote = decode(level::either(&head.vote, &head.gated_vote))?;
+        let meta: SnapshotMeta = decode(&head.meta)?;
         if history::is_former(meta.last_log_id, core.applied()) {
             return Err(history::refusal());
         }
@@ -190,17 +202,18 @@ impl Raft for Service {
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let (certificate, asked) = (certificate(&request).cloned(), request.into_inner());
-        let (core, service) = (self.admit(certificate.as_ref(), asked.from)?, Service(Arc::clone(&self.0)));
+        let core = self.admit(certificate.as_ref(), asked.from, asked.sender_level)?;
+        let service = Service(Arc::clone(&self.0));
         if !self.0.current().members.contains_key(&NodeId(asked.from)) {
             // Any certificate of the CA can claim an id that was never assigned, and the log has the cluster's secrets.
             return Err(Status::failed_precondition(format!("member {} is not known here", asked.from)));
         }
-        let admit = move || service.admit(certificate.as_ref(), asked.from).map(drop);
+        let admit = move || service.admit(certificate.as_ref(), asked.from, asked.sender_level).map(drop);
         Ok(Response::new(Box::pin(relay::entries(core, asked, admit))))
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
-        let core = self.admit(certificate(&request), request.get_ref().from)?;
+        let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
         let from = request.get_ref().from;
         core.dialer.hurry(from);
         let reply = self.0.propose_for(&core, request.into_inner()).await?;
@@ -210,7 +223,7 @@ impl Raft for Service {
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
-        let core = self.admit(certificate(&request), request.get_ref().from)?;
+        let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
         core.dialer.hurry(request.get_ref().from);
         Ok(Response::new(core.read_index_reply().await))
     }

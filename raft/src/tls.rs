@@ -58,9 +58,14 @@ pub fn peer_fingerprint(chain: Option<&[CertificateDer<'_>]>) -> Option<Fingerpr
 
 fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
-    roots
-        .add(certificate(&identity.ca_certificate, "the cluster's CA")?)
-        .map_err(|e| Error::Tls { what: "the cluster's CA", why: e.to_string() })?;
+    let what = "the cluster's CA";
+    for authority in CertificateDer::pem_slice_iter(identity.ca_certificate.as_bytes()) {
+        let authority = authority.map_err(|_| Error::Pem { what })?;
+        roots.add(authority).map_err(|e| Error::Tls { what, why: e.to_string() })?;
+    }
+    if roots.is_empty() {
+        return Err(Error::Pem { what });
+    }
     Ok(Arc::new(roots))
 }
 

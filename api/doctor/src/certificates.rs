@@ -19,10 +19,10 @@ pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     let remedy = "run `basalt cluster update-certificate CERTIFICATE KEY`, and add the remote again on each client";
     found.extend(check(&state.secrets.api_certificate, "the certificate of the API", ERROR, remedy));
-    let remedy = "check the clock; the authority cannot be renewed, so move to a new cluster: see recover.md";
+    let remedy = "check the clock, and run `basalt cluster rotate-ca` before it expires";
     found.extend(check(&state.secrets.ca_certificate, "the certificate of the cluster's authority", ERROR, remedy));
     for member in state.members.values() {
-        let remedy = "check the clock; a member gets a new certificate when it joins again: see maintenance.md";
+        let remedy = "check the clock, and run `basalt cluster rotate-ca`, which gives every member a new certificate";
         let finding = check(&member.certificate_pem, "the certificate of the member", ERROR, remedy);
         found.extend(finding.map(|finding| finding.at(member.name.as_str())));
     }

@@ -6,6 +6,7 @@ mod configuration;
 mod downtime;
 mod failover;
 pub mod job;
+pub(crate) mod pool;
 mod progress;
 mod root;
 pub mod snapshot;
@@ -39,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CLEANUP: Duration = Duration::from_secs(120);
 
 /// Calls `look` on every state change until it returns a result.
-async fn until<T>(
+pub(crate) async fn until<T>(
     tasks: &TaskContext,
     mut look: impl FnMut(&StateView) -> Option<Result<T, Error>>,
 ) -> Result<T, Error> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use basalt_model::ca_rotation::Authority;
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::{Announcement, Duty, Health, Member};
 use basalt_model::{Cluster, Command, NodeId, ProposeError, StateView};
@@ -15,12 +16,15 @@ use basalt_runtime::clock::Clock;
 use basalt_service::cluster_address::cluster_address;
 
 use crate::announce::Abilities;
+use crate::peer::client::PeerClient;
+use crate::peer::heartbeat::callback::cluster_port_answers;
 use crate::peer::join;
 
 /// Makes this node a member of a cluster.
 #[derive(Debug)]
 pub struct NodeMembership {
     pub raft: Arc<RaftCluster>,
+    pub peers: Arc<PeerClient>,
     pub clock: Clock,
     pub abilities: Abilities,
     pub facts: HostFacts,
@@ -116,6 +120,7 @@ impl Membership for NodeMembership {
             key: request.key,
             certificate: certificate.clone(),
             ca_certificate: secrets.ca_certificate.clone(),
+            next: None,
         };
         let at = self.clock.now();
         let member = Member {
@@ -159,11 +164,23 @@ impl Membership for NodeMembership {
     }
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
+        // Its health in the state is up to `cluster.offline_threshold` old, so the member itself is asked.
+        if force && (node == self.raft.standing().me || cluster_port_answers(node, &self.peers).await) {
+            return Err(PortError::Conflict(
+                "the member still answers, and force would forget its instances and volumes while they run: evacuate it \
+                 and remove it without force, or stop basaltd on it first"
+                    .into(),
+            ));
+        }
         match self.raft.propose(Command::Member(MemberCommand::Remove { id: node, force })).await {
             Ok(_) => Ok(()),
             Err(ProposeError::Rejected(why)) => Err(PortError::Conflict(why.to_string())),
             Err(error) => Err(PortError::Unavailable(error.to_string())),
         }
+    }
+
+    fn new_authority(&self) -> Result<Authority, PortError> {
+        pki::make_ca(self.raft.view().cluster_id).map_err(internal)
     }
 
     fn host(&self) -> HostFacts {

@@ -4,7 +4,7 @@
 //! In a large cluster, members that do not vote wait for a longer [`health::interval`], but only while they have a lease
 //! from the present leader: a new one hears from all of them within a [`BEAT`].
 
-mod callback;
+pub(crate) mod callback;
 pub mod unheard;
 
 use std::collections::BTreeMap;
@@ -19,6 +19,7 @@ use axum::{Json, Router};
 use basalt_controller::health::{self, BEAT, Heartbeats, threshold};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::rules::{self, Grant};
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::port::Load;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::space::PoolSpace;
@@ -101,6 +102,7 @@ async fn send(
         let (asked, view) = (host_info::uptime(), cluster.view());
         let length = rules::length(threshold(&view));
         leases.grants().follow(length, Instant::now());
+        leases.grants().note_running(Instant::now());
         let standing = cluster.standing();
         // Half a tick less, as ticks are not exact.
         let is_recent = |at: Duration| asked.saturating_sub(at) < health::interval(&view) - BEAT / 2;
@@ -158,7 +160,10 @@ async fn ask(
     let (head, body) = peers.send_over(&mut connection, post_json(super::HEARTBEAT, beat)?).await?.into_parts();
     let body = axum::body::to_bytes(Body::new(body), LARGEST).await;
     let body = body.map_err(|error| PortError::Unavailable(chain(&error)))?;
-    *kept = Some(connection);
+    // The certificate with which it was opened may have been replaced since.
+    if head.status != StatusCode::FORBIDDEN {
+        *kept = Some(connection);
+    }
     if head.status != StatusCode::OK {
         // A new leader grants none at first.
         return Ok(None);
@@ -180,7 +185,9 @@ pub fn routes(cluster: Arc<dyn Cluster>, heartbeats: Arc<Heartbeats>, leases: Ar
             None => StatusCode::NO_CONTENT.into_response(),
         }
     }
-    Router::new().route(super::HEARTBEAT, post(beat)).with_state((cluster, heartbeats, leases))
+    Router::new()
+        .route(super::HEARTBEAT, post(beat).get(async || Json(FEATURE_LEVEL)))
+        .with_state((cluster, heartbeats, leases))
 }
 
 /// The member at the other end of a connection to the cluster port.

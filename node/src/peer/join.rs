@@ -114,6 +114,7 @@ impl Admission {
                     Err(refuse("the token is not valid: it has already been used"))
                 };
             }
+            view.check_no_ca_rotation().map_err(refuse)?;
             let member = self.member(&view, &ask, &secret_hash)?;
             let answer = given(&view, &member);
             let at = self.clock.now();
@@ -203,6 +204,7 @@ pub async fn ask(
                     key: attempt.key,
                     certificate: given.certificate,
                     ca_certificate: given.ca_certificate,
+                    next: None,
                 });
             }
             Err(error @ (PortError::Invalid(_) | PortError::Conflict(_))) => return Err(error),

@@ -211,10 +211,10 @@ impl Callers {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let (view, shown) = (self.cluster.view(), &certificate.fingerprint);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(member) = known.get(shown).and_then(|id| view.members.get(id)).filter(|m| m.certificate == *shown) {
-            return Some(Caller(member.id));
+        if let Some(id) = known.get(shown).filter(|id| view.is_certificate_of(**id, shown.as_str())) {
+            return Some(Caller(*id));
         }
-        let id = view.members.values().find(|m| m.certificate == *shown)?.id;
+        let id = view.member_with_certificate(shown.as_str())?;
         known.insert(shown.clone(), id);
         Some(Caller(id))
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use basalt_agent::metrics::AgentMetrics;
 use basalt_agent::{Agent, HostBoot, Networks, Overlay, Samples};
-use basalt_api::serve::TlsSlot;
 use basalt_backup::metrics::BackupMetrics;
 use basalt_backup::sender::Sender;
 use basalt_backup::targets::BackupTargets;
@@ -51,6 +50,7 @@ use crate::adapter::guest_ends;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::announce::host_warnings::HostWarnings;
 use crate::announce::{self, Abilities};
+use crate::ca_rotation::Credentials;
 use crate::diagnose::OvnConnections;
 use crate::level_guard::{self, LeasesFirst};
 use crate::peer::client::PeerClient;
@@ -105,7 +105,7 @@ struct LeaderMetrics {
 pub(super) fn when_identified(
     services: Services,
     mut identity: watch::Receiver<Option<Arc<NodeIdentity>>>,
-    cluster_tls: TlsSlot,
+    credentials: Credentials,
 ) {
     let supervisor = services.supervisor.clone();
     supervisor.spawn("membership", OnExit::Fatal, async move {
@@ -115,16 +115,18 @@ pub(super) fn when_identified(
             found = identity.wait_for(Option::is_some) => found.ok().and_then(|held| held.clone()),
         };
         let Some(identity) = found else { return };
-        if let Err(error) = begin(services, &identity, &cluster_tls).await {
+        if let Err(error) = begin(services, &identity, credentials).await {
             tracing::error!(%error, "cannot start this member's services; stopping");
             shutdown.cancel();
         }
     });
 }
 
-async fn begin(services: Services, identity: &NodeIdentity, cluster_tls: &TlsSlot) -> anyhow::Result<()> {
+async fn begin(services: Services, identity: &NodeIdentity, credentials: Credentials) -> anyhow::Result<()> {
     services.peers.identify(tls::client_config(identity)?);
-    cluster_tls.store(Some(tls::server_config(identity)?));
+    credentials.cluster_tls.store(Some(tls::server_config(identity)?));
+    let rotating = credentials.run(services.supervisor.shutdown().clone());
+    services.supervisor.spawn("rotation of the CA", OnExit::Fatal, rotating);
     let me = identity.node_id;
     // Wait until a joiner's state is replicated. An agent that started earlier would treat everything on this host as
     // an orphan.

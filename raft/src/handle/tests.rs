@@ -83,7 +83,8 @@ async fn bootstrapped(dir: &Path) -> Arc<RaftCluster> {
     member.certificate_pem = certificate.clone();
     member.announced.feature_level = 1;
     let ca_certificate = secrets.ca_certificate.clone();
-    let identity = NodeIdentity { node_id: NodeId(1), cluster_id, key: request.key, certificate, ca_certificate };
+    let identity =
+        NodeIdentity { node_id: NodeId(1), cluster_id, key: request.key, certificate, ca_certificate, next: None };
     cluster.bootstrap(Init { cluster_id, secrets, member, at: Timestamp(1) }, identity).await.unwrap();
     cluster
 }

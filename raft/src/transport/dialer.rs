@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{NodeId, StateView};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
@@ -23,6 +24,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tracing::{debug, warn};
 
 use super::frames::Frames;
+use super::level::Content;
 use super::link::Connecting;
 use super::outage::Outages;
 use super::proto::raft_client::RaftClient;
@@ -30,6 +32,7 @@ use super::proto::{Message, ReadIndexRequest};
 use super::{MAX_MESSAGE, Purpose, removed};
 use crate::{pki, tls};
 
+const GRPC: &[u8] = b"h2";
 const CONNECT: Duration = Duration::from_secs(1);
 const PING: Duration = Duration::from_secs(2);
 /// How long a member is sent everything at once after it has asked for something. A commit takes less.
@@ -41,8 +44,8 @@ pub(crate) struct Dialer {
     pub(super) me: NodeId,
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and those that offer only frames.
-    grpc: Arc<ClientConfig>,
-    frames: Arc<ClientConfig>,
+    grpc: ArcSwap<ClientConfig>,
+    frames: ArcSwap<ClientConfig>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
     /// Until when a caller on a member waits for what the leader sends.
@@ -59,22 +62,25 @@ impl Dialer {
         tls: &ClientConfig,
         removed: watch::Sender<bool>,
     ) -> Self {
-        let offering = |protocol: &[u8]| {
-            let mut tls = ClientConfig::clone(tls);
-            tls.alpn_protocols = vec![protocol.to_vec()];
-            Arc::new(tls)
-        };
         Dialer {
             me,
             view,
-            grpc: offering(b"h2"),
-            frames: offering(tls::FRAMES),
+            grpc: ArcSwap::new(offering(tls, GRPC)),
+            frames: ArcSwap::new(offering(tls, tls::FRAMES)),
             channels: Mutex::default(),
             outages: Outages::default(),
             waiting: Mutex::default(),
             learners: ArcSwap::default(),
             removed,
         }
+    }
+
+    /// Uses other TLS settings from now on. Calls that are under way finish on their connections.
+    pub(crate) fn identify(&self, tls: &ClientConfig) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        self.grpc.store(offering(tls, GRPC));
+        self.frames.store(offering(tls, tls::FRAMES));
+        channels.clear();
     }
 
     /// The address of member `id`; `known` if the state does not have one yet.
@@ -85,7 +91,7 @@ impl Dialer {
 
     /// Opens a connection for frames to member `id`.
     pub(super) fn frames(&self, id: u64, known: &str) -> Connecting {
-        let connecting = dial(TlsConnector::from(Arc::clone(&self.frames)), id, self.address(id, known));
+        let connecting = dial(TlsConnector::from(self.frames.load_full()), id, self.address(id, known));
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
             let stream = connecting.await.map_err(failed)?;
@@ -129,7 +135,7 @@ impl Dialer {
     /// A channel that connects on first use, and again after a failure.
     fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
         let host = pki::node_server_name(NodeId(id)).to_str().into_owned();
-        let tls = TlsConnector::from(Arc::clone(&self.grpc));
+        let tls = TlsConnector::from(self.grpc.load_full());
         let connector = tower::service_fn(move |_: Uri| {
             let connecting = dial(tls.clone(), id, address.clone());
             async move {
@@ -154,7 +160,7 @@ impl Dialer {
         let calls = voters.filter(|(id, _)| *id != self.me.0).map(|(id, address)| async move {
             let mut client = self.client(id, &address, Purpose::Heartbeat)?;
             // Any call would do; a member that does not lead refuses this one at once.
-            let answer = client.read_index(ReadIndexRequest { from: self.me.0 }).await.map(drop);
+            let answer = client.read_index(self.read_index_request()).await.map(drop);
             self.record(id, Purpose::Heartbeat, answer.as_ref().copied());
             answer
         });
@@ -163,7 +169,16 @@ impl Dialer {
     }
 
     pub(crate) fn message(&self, to: u64, body: Bytes) -> Message {
-        Message { from: self.me.0, to, body }
+        let content = self.content(body);
+        Message { from: self.me.0, to, body: content.plain, sender_level: FEATURE_LEVEL, gated_body: content.gated }
+    }
+
+    pub(super) fn content(&self, bytes: Bytes) -> Content {
+        Content::new(bytes, self.view.borrow().feature_level)
+    }
+
+    pub(crate) fn read_index_request(&self) -> ReadIndexRequest {
+        ReadIndexRequest { from: self.me.0, sender_level: FEATURE_LEVEL }
     }
 
     /// Records the outcome of one of the calls that are made all the time.
@@ -184,6 +199,13 @@ impl Dialer {
         }
         debug!(target, code = ?status.code(), message = status.message(), "a call failed");
     }
+}
+
+/// Returns settings that offer only one protocol.
+fn offering(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
+    let mut tls = tls.clone();
+    tls.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(tls)
 }
 
 /// Opens a TLS connection to member `id`.

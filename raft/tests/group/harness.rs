@@ -214,6 +214,7 @@ pub fn identity(secrets: &Secrets, cluster_id: uuid::Uuid, id: u64) -> NodeIdent
         key: request.key,
         certificate,
         ca_certificate: secrets.ca_certificate.clone(),
+        next: None,
     }
 }
 

@@ -64,7 +64,7 @@ impl ForwardedIdentity {
     /// certificate may have expired.
     pub fn rights(&self, view: &StateView) -> Option<Rights> {
         let Some(id) = self.id() else {
-            return view.members.values().any(|m| m.certificate.as_str() == self.username).then(Rights::admin);
+            return view.member_with_certificate(&self.username).map(|_| Rights::admin());
         };
         let now = clock::now();
         let rights = view.access.rights(&id, &**view, now)?;

@@ -5,11 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use basalt_controller::health::{Heartbeats, Port};
+use basalt_model::level::{FEATURE_LEVEL, LEVEL_10};
 use basalt_model::member::Member;
-use basalt_model::{Cluster, ClusterState, StateView};
+use basalt_model::{Cluster, ClusterState, NodeId, StateView};
 use basalt_remote::https;
 use futures_util::future::join_all;
+use http::StatusCode;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::peer::client::PeerClient;
@@ -46,25 +49,38 @@ fn due<'a>(state: &'a ClusterState, heartbeats: &'a Heartbeats, round: usize) ->
 }
 
 async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
-    let (cluster, api) = if myself {
-        (true, true)
+    let (level, api) = if myself {
+        (Some(FEATURE_LEVEL), true)
     } else {
-        tokio::join!(cluster_port_answers(member, peers), api_answers(member, view))
+        tokio::join!(feature_level_of(member.id, peers), api_answers(member, view))
     };
-    heartbeats.called(member.id, Port::Cluster, cluster);
+    // Raft refuses such a member, so it is of no more use than one that does not answer.
+    let is_outdated = level.is_some_and(|level| level < view.feature_level);
+    heartbeats.set_outdated(member.id, is_outdated);
+    heartbeats.called(member.id, Port::Cluster, level.is_some() && !is_outdated);
     heartbeats.called(member.id, Port::Api, api);
 }
 
-pub(super) async fn cluster_port_answers(member: &Member, peers: &PeerClient) -> bool {
-    // Any answer will do: this route only takes heartbeats.
-    match timeout(PERIOD, peers.get(member.id, crate::peer::HEARTBEAT)).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => {
-            tracing::debug!(member = %member.name, %error, "the cluster port does not answer");
-            false
+/// Whether an agent answers as this member.
+pub(crate) async fn cluster_port_answers(node: NodeId, peers: &PeerClient) -> bool {
+    feature_level_of(node, peers).await.is_some()
+}
+
+/// Returns the feature level of the program that a member runs, or `None` if its cluster port does not answer.
+async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
+    let exchange = async {
+        let answer = peers.get(node, crate::peer::HEARTBEAT).await;
+        let answer =
+            answer.inspect_err(|error| tracing::debug!(%node, %error, "the cluster port does not answer")).ok()?;
+        // Up to level 10, this route only takes heartbeats.
+        if answer.status() == StatusCode::METHOD_NOT_ALLOWED {
+            return Some(LEVEL_10);
         }
-        Err(_) => false,
-    }
+        let body = axum::body::to_bytes(Body::new(answer.into_body()), super::LARGEST).await.ok()?;
+        // A member that has just joined knows no caller yet, and refuses. Its level was checked when it was admitted.
+        Some(serde_json::from_slice(&body).unwrap_or(FEATURE_LEVEL))
+    };
+    timeout(PERIOD, exchange).await.ok()?
 }
 
 async fn api_answers(member: &Member, view: &StateView) -> bool {
@@ -87,7 +103,7 @@ mod tests {
     use arc_swap::ArcSwapOption;
     use basalt_api::serve::Limits;
     use basalt_model::command::Init;
-    use basalt_model::{MemberName, NodeId, testing};
+    use basalt_model::{MemberName, testing};
     use basalt_raft::testing::LocalCluster;
     use basalt_raft::{NodeIdentity, pki, tls};
     use basalt_runtime::{Shutdown, Supervisor};
@@ -118,7 +134,8 @@ mod tests {
         let request = pki::node_request(&name).unwrap();
         let certificate = pki::sign_node(&secrets, &request.csr, NODE, &name).unwrap();
         let ca_certificate = secrets.ca_certificate.clone();
-        let identity = NodeIdentity { node_id: NODE, cluster_id, key: request.key, certificate, ca_certificate };
+        let identity =
+            NodeIdentity { node_id: NODE, cluster_id, key: request.key, certificate, ca_certificate, next: None };
 
         // One port stands for both.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

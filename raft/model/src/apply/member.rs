@@ -175,6 +175,7 @@ fn join(
         Grant::Join(name) => return Err(Rejected::Token(format!("it was made for a member named {name}"))),
         Grant::Trust { .. } => return Err(Rejected::Token("it grants client trust, not membership".into())),
     }
+    state.check_no_ca_rotation()?;
     if member.id.0 != state.next_node {
         return Err(Rejected::Stale(format!("the next member's id is {}", state.next_node)));
     }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ca_rotation::{Authority, Progress};
 use crate::member::Member;
 use crate::secrets::{Secrets, WebCertificate};
-use crate::{Generation, Timestamp};
+use crate::{Generation, NodeId, Timestamp};
 
 /// The cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,10 @@ pub enum ClusterCommand {
     SetWebCertificate(WebCertificate),
     /// Sets or removes the answer to an ACME challenge.
     SetAcmeChallenge(Option<WebCertificate>),
+    /// Begins to replace the cluster's CA with this one.
+    BeginCaRotation(Authority),
+    /// A member has reached a stage of that.
+    ReportCaRotation { member: NodeId, progress: Progress },
 }
 
 /// Initial contents of a cluster.

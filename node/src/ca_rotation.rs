@@ -1,0 +1,139 @@
+//! This member's part in the replacement of the cluster's CA: see [`basalt_model::ca_rotation`].
+//!
+//! **Invariants.** A stage is on disk and in effect before it is reported. Decisions use the state of the quorum, because
+//! a member that replays the log passes through rotations that ended long ago.
+//!
+//! **Failure.** Every step can be repeated, so a restart continues where the member was.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use basalt_api::serve::TlsSlot;
+use basalt_model::ca_rotation::{Progress, Rotation, Stage};
+use basalt_model::command::ClusterCommand;
+use basalt_model::{Cluster, ClusterState, Command};
+use basalt_raft::{NodeIdentity, RaftCluster, pki, tls};
+use basalt_runtime::Shutdown;
+
+use crate::peer::client::PeerClient;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the connections that are just being opened with an old certificate, before its CA is no longer trusted.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(3);
+
+/// Keeps this member's key, its certificate and the CAs that it trusts as the state requires.
+pub(crate) struct Credentials {
+    pub(crate) raft: Arc<RaftCluster>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) cluster_tls: TlsSlot,
+}
+
+impl Credentials {
+    /// Runs until shutdown.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let follow = async {
+            loop {
+                let view = self.raft.view();
+                let is_due = |identity: Arc<NodeIdentity>| {
+                    view.secrets.rotation.is_some() || identity.ca_certificate != view.secrets.ca_certificate
+                };
+                if view.initialised()
+                    && self.raft.identity().is_some_and(is_due)
+                    && let Err(error) = self.advance().await
+                {
+                    tracing::warn!(error = format!("{error:#}"), "cannot follow the replacement of the CA yet");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                self.raft.settings_changed_since(view.version).await;
+            }
+        };
+        shutdown.token().run_until_cancelled(follow).await;
+    }
+
+    /// Takes the next step, if the other members are ready for it.
+    async fn advance(&self) -> anyhow::Result<()> {
+        let view = self.raft.linearizable().await?;
+        let mut identity = NodeIdentity::clone(&*self.raft.identity().context("this host is not a member")?);
+        let Some(rotation) = &view.secrets.rotation else { return self.abandon(&view, identity).await };
+        let is_held = |progress: &&Progress| {
+            progress.certificate == identity.certificate
+                || identity.next.as_ref().is_some_and(|next| next.certificate == progress.certificate)
+        };
+        let Some(progress) = rotation.members.get(&identity.node_id).filter(is_held) else {
+            return self.prepare(&view, rotation, identity).await;
+        };
+        if rotation.common_stage(view.members.keys()) != Some(progress.stage) {
+            return Ok(());
+        }
+        let stage = match progress.stage {
+            Stage::Prepared => Stage::Informed,
+            Stage::Informed => {
+                if let Some(next) = identity.next.take() {
+                    identity.key = next.key;
+                    identity.certificate = next.certificate;
+                    self.install(&identity).await?;
+                }
+                Stage::Switched
+            }
+            Stage::Switched => {
+                tokio::time::sleep(HANDSHAKE_GRACE).await;
+                identity.ca_certificate.clone_from(&rotation.authority.certificate);
+                self.install(&identity).await?;
+                Stage::Retired
+            }
+            // The last member that was behind has been removed. Any report ends the rotation.
+            Stage::Retired => Stage::Retired,
+        };
+        self.report(&identity, Progress { stage, ..progress.clone() }).await
+    }
+
+    async fn prepare(
+        &self,
+        state: &ClusterState,
+        rotation: &Rotation,
+        mut identity: NodeIdentity,
+    ) -> anyhow::Result<()> {
+        let both = format!("{}{}", state.secrets.ca_certificate, rotation.authority.certificate);
+        let next = match &identity.next {
+            Some(next) if identity.ca_certificate == both => next.clone(),
+            Some(_) | None => {
+                let member = state.members.get(&identity.node_id).context("this member was removed")?;
+                pki::make_node(&rotation.authority, member.id, &member.name)?
+            }
+        };
+        let fingerprint = pki::fingerprint(&next.certificate)?;
+        let progress = Progress { stage: Stage::Prepared, fingerprint, certificate: next.certificate.clone() };
+        identity.next = Some(next);
+        identity.ca_certificate = both;
+        self.install(&identity).await?;
+        self.report(&identity, progress).await
+    }
+
+    /// Forgets a rotation that the state has lost in a recovery, before this member has switched.
+    async fn abandon(&self, state: &ClusterState, mut identity: NodeIdentity) -> anyhow::Result<()> {
+        if identity.next.take().is_some() {
+            identity.ca_certificate.clone_from(&state.secrets.ca_certificate);
+            self.install(&identity).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the identity, and uses it for all new connections.
+    async fn install(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
+        let server = tls::server_config(identity)?;
+        let client = tls::client_config(identity)?;
+        self.raft.replace_identity(identity.clone()).await?;
+        self.cluster_tls.store(Some(server));
+        self.peers.identify(client);
+        Ok(())
+    }
+
+    async fn report(&self, identity: &NodeIdentity, progress: Progress) -> anyhow::Result<()> {
+        tracing::info!(stage = ?progress.stage, "replacing the cluster's CA");
+        let report = ClusterCommand::ReportCaRotation { member: identity.node_id, progress };
+        self.raft.propose(Command::Cluster(report)).await?;
+        Ok(())
+    }
+}
