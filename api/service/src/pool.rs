@@ -124,17 +124,18 @@ fn checked(call: &Call, config: basalt_types::Map, present: &basalt_types::Map) 
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
-/// Returns a warning for each key that pools of this kind do not use. Earlier releases accept them.
-fn ignored(kind: PoolKind, config: &basalt_types::Map) -> Vec<String> {
+/// Refuses the keys that pools of this kind do not use.
+fn check_driver_keys(kind: PoolKind, config: &basalt_types::Map) -> Result<(), Error> {
     let keys = [
         (pool::SIZE.name(), matches!(kind, PoolKind::Zfs | PoolKind::Btrfs)),
         (pool::VOLUME_BLOCK_TYPE.name(), kind == PoolKind::Dir),
         (pool::ZFS_POOL_NAME.name(), kind == PoolKind::Zfs),
         (pool::BTRFS_MOUNT_OPTIONS.name(), kind == PoolKind::Btrfs),
     ];
-    let keys = keys.into_iter().chain(pool::CEPH.map(|key| (key, kind == PoolKind::Ceph)));
-    let ignored = keys.filter(|(key, applies)| !applies && config.contains_key(*key));
-    ignored.map(|(key, _)| format!("{key} has no effect on a {} pool", kind.as_str())).collect()
+    let mut keys = keys.into_iter().chain(pool::CEPH.map(|key| (key, kind == PoolKind::Ceph)));
+    let Some((key, _)) = keys.find(|(key, applies)| !applies && config.contains_key(*key)) else { return Ok(()) };
+    let remedy = if key == pool::SIZE.name() { "leave it out, or use the driver btrfs or zfs" } else { "leave it out" };
+    Err(Error::invalid(format!("config.{key}"), format!("has no effect on a {} pool: {remedy}", kind.as_str())))
 }
 
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
@@ -144,7 +145,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir, shared or zfs")),
     })?;
     let config = checked(&call, body.config, &basalt_types::Map::new())?;
-    let warnings = ignored(kind, &config);
+    check_driver_keys(kind, &config)?;
     let (location, outdated) =
         (format!("/1.0/storage-pools/{name}"), spec::root_disk::on_fuse(&call.view, &name, kind));
     let object = Object::Pool(name.clone());
@@ -163,7 +164,14 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
             ));
         }
         call.set_pending(object, kind.as_str(), member, config).await?;
-        return outcome::warned(outcome::created(&location), warnings);
+        return outcome::created(&location);
+    }
+    if kind == PoolKind::Ceph && !config.contains_key(pool::CEPH_USER_NAME.name()) {
+        return Err(Error::invalid(
+            format!("config.{}", pool::CEPH_USER_NAME),
+            "is missing. QEMU holds this user's key, so name one that can only use this OSD pool: `ceph auth \
+             get-or-create client.basalt mon 'profile rbd' osd 'profile rbd pool=POOL'` creates the user basalt",
+        ));
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
         waiting.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
@@ -182,7 +190,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let of = call.clone();
     let late = call.complete(Some(object), async move { of.pool_created(name).await }).await?;
     call.happened("storage-pool-created", location.clone(), None);
-    outcome::warned(late.notify(outcome::created(&location)), warnings.into_iter().chain(outdated))
+    outcome::warned(late.notify(outcome::created(&location)), outdated)
 }
 
 /// Makes the keys that were given for single members those of a shared pool, which is the same on all.

@@ -334,6 +334,10 @@ impl Node {
         if !self.storage.is_empty() {
             line.extend(["--storage-driver", &self.storage]);
         }
+        if self.storage == "ceph" {
+            // It creates the OSD pool.
+            line.extend(["--storage-ceph-user", "admin"]);
+        }
         let source = self.dir.with_file_name("shared").display().to_string();
         if self.storage == "shared" {
             std::fs::create_dir_all(format!("{source}/basalt"))?;

@@ -56,6 +56,9 @@ pub(crate) struct Init {
     /// Location of the pool: a device, a dataset or a directory
     #[arg(long, value_name = "PATH")]
     storage_source: Option<String>,
+    /// Ceph user of the pool, without `client.`
+    #[arg(long, value_name = "NAME", required_if_eq("storage_driver", "ceph"), requires = "storage_driver")]
+    storage_ceph_user: Option<String>,
     /// Address and prefix of the bridge, such as 10.7.0.1/24 [default: a free subnet]
     #[arg(long, value_name = "CIDR")]
     network_address: Option<String>,
@@ -108,7 +111,8 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
         None => plan::best_driver(client).await?,
     };
     let mut pool = plan::default_pool(&driver);
-    let keys = [("size", &args.storage_size), ("source", &args.storage_source)];
+    let keys =
+        [("size", &args.storage_size), ("source", &args.storage_source), (plan::CEPH_USER, &args.storage_ceph_user)];
     pool.config.extend(keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))));
     let mut network = plan::default_network();
     if let Some(address) = &args.network_address {

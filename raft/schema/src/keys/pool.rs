@@ -23,7 +23,7 @@ table! {
     CEPH_OSD_POOL_NAME: OptionalKey<String> = "ceph.osd.pool_name", LINE, "source, or the name of the pool",
         "Name of the OSD pool.", since(LEVEL_10);
     CEPH_USER_NAME: Key<String> = "ceph.user.name", LINE, "admin",
-        "The Ceph user, without `client.`.", since(LEVEL_10);
+        "The Ceph user, without `client.`. A new pool must name it.", since(LEVEL_10);
     RSYNC_BWLIMIT: OptionalKey<u64> = "rsync.bwlimit", check::SIZE, "no limit",
         "Maximum bytes per second for each volume copied or moved to or from the pool, between members or pools. \
          A plain number is in KiB.",

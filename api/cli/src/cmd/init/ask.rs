@@ -31,7 +31,9 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     })?;
     let mut pool = plan::default_pool(&driver);
     pool.name = ask("Name of the storage pool", Some(POOL))?;
-    if driver != "dir" {
+    if driver == "ceph" {
+        pool.config.insert(plan::CEPH_USER.to_owned(), ask("Ceph user, without \"client.\"", Some("basalt"))?);
+    } else if driver != "dir" {
         let size = ask("Size of the pool's loop file (empty: a fifth of the free space)", Some(""))?;
         if !size.is_empty() {
             pool.config.insert("size".to_owned(), size);

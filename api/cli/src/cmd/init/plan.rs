@@ -18,6 +18,8 @@ pub(crate) const BRIDGE: &str = "basaltbr0";
 pub(crate) const POOL: &str = "default";
 /// Storage drivers, the best first. Shared storage is only used on request, as every host has `dir`.
 pub(crate) const DRIVERS: [&str; 5] = ["zfs", "btrfs", "dir", "ceph", "shared"];
+/// Key that every Ceph pool needs.
+pub(crate) const CEPH_USER: &str = "ceph.user.name";
 
 /// How this host becomes part of a cluster.
 #[derive(Debug, Clone, PartialEq)]
