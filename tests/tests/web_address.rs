@@ -14,6 +14,7 @@ use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DOMAIN: &str = "cloud.example.org";
+const PAGE: &str = include_str!("../../node/docs/web-address.md");
 
 /// Runs `curl` on the testbed's network, trusting only `authority`. Returns the response and the trace of the handshake.
 fn curl(bed: &Testbed, authority: &Path, arguments: &[&str]) -> Result<String> {
@@ -53,6 +54,28 @@ fn browsers_get_the_uploaded_certificate_and_no_request_for_theirs() {
     assert!(server.contains(r#""auth":"untrusted""#), "{server}");
     let page = trace(&format!("{api}/ui/")).unwrap();
     assert!(["CN=Basalt API", "Request CERT", "script-src 'self'"].iter().all(|text| page.contains(text)), "{page}");
+}
+
+#[test]
+fn the_commands_of_the_manual_work() {
+    require!(facility::testbed());
+    let bed = Testbed::cluster(&Options::fake(2)).unwrap();
+    let [target, other] = &bed.nodes[..] else { panic!("two nodes") };
+    let authority = Authority::new(bed.dir()).unwrap();
+    let [certificate, key] = issue(&bed, &authority, target.address);
+    // The page's commands would otherwise order from a public authority.
+    other.basalt(&["config", "set", "acme.ca_url=https://127.0.0.1:14000/dir"]).unwrap();
+    let page = PAGE.replace("node1", &target.name).replace("fullchain.pem", &certificate).replace("privkey.pem", &key);
+    let commands: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("    basalt ")).collect();
+    assert_eq!(commands.len(), 4);
+    for command in commands {
+        let words: Vec<&str> = command.split_whitespace().take_while(|word| *word != "#").collect();
+        other.basalt(&words).unwrap();
+    }
+    let verified = || curl(&bed, &authority.file, &[&format!("https://{}/1.0", target.address)]).map(Some);
+    wait::until("the member serves the certificate", TIMEOUT, verified).unwrap();
+    assert_eq!(other.basalt(&["config", "get", "core.web_address", "--target", &target.name]).unwrap().trim(), ":443");
+    assert_eq!(other.basalt(&["config", "get", "core.web_address"]).unwrap().trim(), "");
 }
 
 /// A server on the testbed's network.
