@@ -8,6 +8,7 @@
 //! operation.
 
 mod attempt;
+mod before;
 mod body;
 mod describe;
 
@@ -29,8 +30,6 @@ use crate::reply::{self, Reply};
 use crate::route::{Need, Parameter, Route, Verb, is_file};
 use attempt::Attempt;
 use describe::Outcome;
-
-pub(crate) use attempt::identity;
 
 /// Who has logged in, or has tried to.
 #[derive(Debug, Clone, Default)]
@@ -78,7 +77,7 @@ impl Recorder {
             // Plans are posted, but only need the right to look.
             let changes = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
             let facts = Facts {
-                is_recorded: changes || matches!(need, Need::Console | Need::Guest),
+                is_recorded: changes || matches!(need, Need::Console | Need::Guest | Need::Cluster),
                 in_project: route.description.parameters.contains(&Parameter::Project),
                 takes_json: route.description.bodies.iter().any(|(_, shape)| shape.is_some()),
                 takes_files: route.takes_files(),

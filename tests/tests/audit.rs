@@ -21,6 +21,13 @@ fn records_of_all_members_survive_a_crash() {
     let csv = run(0, "audit --all --format csv,header");
     assert!(csv.starts_with("ID,TIME,MEMBER,") && csv.contains(",user.a,") && !csv.contains("hunter2"), "{csv}");
     assert_eq!(run(0, "audit --limit 2 --format csv").lines().count(), 2);
+    assert_eq!(run(0, "audit --search USER.A --limit 1 --format csv").lines().count(), 1);
+    assert_eq!(run(0, "audit --search nonesuch --format json").trim(), "[]");
+    run(0, "create brief --empty --ephemeral");
+    run(0, "start brief");
+    run(0, "stop brief --force");
+    let is_recorded = || Ok(run(0, "audit --instance brief").contains("Instance deleted: ephemeral"));
+    wait::until_true("the deletion is recorded", Duration::from_secs(60), is_recorded).unwrap();
     assert_eq!(run(0, "audit --identity nobody --format json").trim(), "[]");
     let ids = || {
         let records: Vec<Value> = serde_json::from_str(&run(0, "audit --all --format json")).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_model::{ClusterState, NodeId, ProjectName, keys};
 use basalt_port::clock;
 use basalt_service::TaskContext;
-use basalt_service::event::Published;
+use basalt_service::event::{Published, Trace};
 use basalt_types::audit::{Kind, Record};
 use basalt_types::event;
 use tokio::sync::broadcast::Receiver;
@@ -86,6 +86,7 @@ impl Log {
         let (health, reported) = watch::channel(Health::default());
         tasks.spawner.spawn_to_end("audit log", log.clone().run(health));
         tasks.spawner.spawn("audit events", follow(log.clone(), tasks.events.subscribe(false)));
+        tasks.spawner.spawn("audit traces", follow_traces(log.clone(), tasks.events.traces()));
         tasks.spawner.spawn("audit warnings", warnings::run(tasks.clone(), reported));
         log
     }
@@ -214,10 +215,23 @@ async fn follow(log: Arc<Log>, mut received: Receiver<Arc<Published>>) {
     }
 }
 
+/// Records what requests do to other objects than those at their paths.
+async fn follow_traces(log: Arc<Log>, mut received: Receiver<Arc<Trace>>) {
+    loop {
+        match received.recv().await {
+            Ok(trace) => log.append(events::traced(&trace, &log.tasks.view())),
+            Err(RecvError::Lagged(missed)) => lock(&log.queue).lost += missed,
+            Err(RecvError::Closed) => return,
+        }
+    }
+}
+
 /// Adds the fields that all records have.
 fn complete(mut record: Record, state: &ClusterState, me: NodeId) -> Record {
     let project = ProjectName::new(record.project.as_str()).ok().and_then(|name| state.projects.get(&name));
-    record.project_created_at = project.map(|project| clock::text(project.created_at)).unwrap_or_default();
+    if record.project_created_at.is_empty() {
+        record.project_created_at = project.map(|project| clock::text(project.created_at)).unwrap_or_default();
+    }
     record.member = state.members.get(&me).map(|member| member.name.to_string()).unwrap_or_default();
     record.count = record.count.max(1);
     if record.time.is_empty() {

@@ -3,6 +3,7 @@
 mod merge;
 mod query;
 mod scan;
+mod words;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

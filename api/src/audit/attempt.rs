@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 
 use axum::extract::{MatchedPath, Query, Request};
+use basalt_audit::request::caller::{self, is_staff};
 use basalt_model::ProjectName;
 use basalt_service::identity::Identity;
 use basalt_types::audit::Role;
@@ -72,11 +73,7 @@ impl Attempt {
     }
 
     pub(super) fn role(&self, project: Option<&ProjectName>) -> Role {
-        match self.who.get().filter(|who| who.trusted()) {
-            Some(who) if is_staff(who) => Role::Provider,
-            Some(who) if project.is_none_or(|project| who.may(Need::View, project)) => Role::Tenant,
-            Some(_) | None => Role::Outsider,
-        }
+        self.who.get().map_or(Role::Outsider, |who| caller::role(who, project))
     }
 
     /// Returns whose rate the request counts towards. It is never the identity, since a tenant can make new ones: it is the
@@ -88,14 +85,4 @@ impl Attempt {
         let project = named.iter().chain(who.rights.projects.keys()).find(|project| who.may(Need::View, project));
         Some(project.map(ToString::to_string).unwrap_or_default())
     }
-}
-
-/// Returns how records name a caller; empty if it has no credentials.
-pub(crate) fn identity(who: &Identity) -> String {
-    let (method, id) = (who.seen.protocol.as_str(), &who.seen.username);
-    if id.is_empty() { String::new() } else { format!("{method}/{id}") }
-}
-
-fn is_staff(who: &Identity) -> bool {
-    who.rights.on_server(Need::View) || who.rights.anywhere(Need::Tenancy)
 }

@@ -3,7 +3,8 @@
 use std::sync::PoisonError;
 
 use axum::response::Response;
-use basalt_audit::request::changes::{Settings, changed, field};
+use basalt_audit::request::caller;
+use basalt_audit::request::changes::{changed, field};
 use basalt_audit::request::scrub::{Scrubber, shortened};
 use basalt_model::{ProjectName, StateView};
 use basalt_service::Call;
@@ -17,7 +18,7 @@ use http::header::LOCATION;
 use serde_json::Value;
 
 use super::Login;
-use super::attempt::{Attempt, identity};
+use super::attempt::Attempt;
 use crate::api::Api;
 use crate::body::parse_json;
 
@@ -63,14 +64,15 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
         object: shortened(&object, LONGEST),
         program: program(attempt, &body).unwrap_or_default(),
         status: outcome.status,
-        ..caller(attempt, &before, outcome)
+        ..caller_of(attempt, &before, outcome)
     };
     if let Some(who) = attempt.who.get().filter(|who| who.trusted()) {
-        let parameters = Parameters { project: Some(record.project.clone()), ..Parameters::default() };
+        let target = attempt.query().remove("target");
+        let parameters = Parameters { project: Some(record.project.clone()), target, ..Parameters::default() };
         let call = Call { service: api.service(), who: who.clone(), view: before, parameters };
         // A refused request is not compared: its record would confirm a guess at a value that the caller may not read.
         let edits = matches!(attempt.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
-        let present = edits.then(|| Settings::of(&call, &path)).flatten().unwrap_or_default();
+        let present = if edits { super::before::of(call, &path).unwrap_or_default() } else { Value::Null };
         record.keys = changed(&body, &present, attempt.method == Method::PUT);
     }
     if let Some(operation) = &outcome.operation {
@@ -91,7 +93,7 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
 }
 
 /// Returns a record with only the kind and the caller.
-fn caller(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
+fn caller_of(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
     if let Some(login) = &outcome.login {
         let (identity, method) = (shortened(&login.identity, LONGEST), login.method.into());
         let id = identity.split_once('/').map_or("", |(_, id)| id);
@@ -99,14 +101,7 @@ fn caller(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
         let name = shortened(known.map_or(id, |known| &known.name), LONGEST);
         return Record { kind: Kind::Login, identity, name, method, ..Record::default() };
     }
-    let Some(who) = attempt.who.get().filter(|who| !who.seen.username.is_empty()) else { return Record::default() };
-    let login = who.seen.login.and_then(|id| view.access.logins.open.get(&id));
-    Record {
-        identity: identity(who),
-        name: who.id().map(|_| shortened(&who.name(view), LONGEST)).unwrap_or_default(),
-        method: login.map_or(who.seen.protocol.as_str(), |login| login.source.as_str()).into(),
-        ..Record::default()
-    }
+    attempt.who.get().map(|who| caller::record(who, view)).unwrap_or_default()
 }
 
 /// Returns the path of a URL under the one name that each object has in the log.

@@ -1,28 +1,29 @@
 //! The audit logs of all members, as one.
 
 use basalt_audit::read::{Cursor, Part, Query, Reader, merge};
+use basalt_audit::request::caller;
 use basalt_model::member::Member;
 use basalt_types::audit::{Missing, Page};
 use futures_util::future::join_all;
 
 use crate::call::HttpCall;
 use crate::error::Error;
+use crate::forward;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
-use crate::{audit, forward};
 
 pub(crate) fn routes() -> Vec<Route> {
-    use Parameter::{Cursor, Identity, Limit, Object, OnlyProject, Since, Until};
+    use Parameter::{Cursor, Identity, Limit, Object, OnlyProject, Search, Since, Until};
     vec![
         Route::get("/1.0/audit", Access::Projects, Need::View, get, "Audit records of all members, newest first.")
-            .with(&[Since, Until, OnlyProject, Identity, Object, Limit, Cursor])
+            .with(&[Since, Until, OnlyProject, Identity, Object, Search, Limit, Cursor])
             .returns::<Page>(),
     ]
 }
 
 async fn get(call: HttpCall) -> Reply {
     let is_staff = call.who.rights.on_server(Need::Inspect);
-    let reader = if is_staff { Reader::Everything } else { Reader::tenant(&call, audit::identity(&call.who)) };
+    let reader = if is_staff { Reader::Everything } else { Reader::tenant(&call, caller::identity(&call.who)) };
     let query = Query::parse(reader, |name| call.query(name))?;
     let cursor: Cursor = call.query("cursor").unwrap_or_default().parse()?;
     if call.who.from_member {
@@ -42,6 +43,8 @@ async fn get(call: HttpCall) -> Reply {
         }
     }
     let (records, cursor) = merge(parts, cursor, query.limit);
+    // Members of release 0.1.0 neither search nor describe their records.
+    let records = records.into_iter().filter_map(|record| query.search(record)).collect();
     reply::sync(Page { records, cursor: cursor.map(|cursor| cursor.to_string()).unwrap_or_default(), missing })
 }
 

@@ -309,3 +309,82 @@ async fn the_tokens_of_a_tenant_share_one_rate() {
     let mut flood = tokens.iter().cycle().take(5000).map(send).collect::<FuturesUnordered<_>>();
     while flood.next().await.expect("the flood is refused").unwrap().status() != 429 {}
 }
+
+/// Returns the descriptions of the records, oldest first.
+async fn described(world: &World, query: &str) -> Vec<String> {
+    records(world, query).await.into_iter().map(|record| record.description).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_covers_all_members_and_only_what_its_reader_sees() {
+    let world = World::of(2).await;
+    project(&world, "shop", json!({})).await;
+    let other = &world.nodes[1].client;
+    other.post("/1.0/profiles?project=shop", json!({"name": "old"})).await.ok();
+    other.delete("/1.0/profiles/old?project=shop").await.ok();
+    for _ in 0..10 {
+        other.patch("/1.0/profiles/default?project=shop", json!({})).await.ok();
+    }
+    let found = page(&world.client().get("/1.0/audit?limit=2&search=delete+OLD").await);
+    assert_eq!(found.records.iter().map(|r| r.description.as_str()).collect::<Vec<_>>(), ["Delete profile"]);
+    let own = tenant(&world, listen(&world, 0).await, "shop").await;
+    for (search, count) in [("delete", 1), ("delete+node2", 0), ("delete+unix", 0)] {
+        assert_eq!(records(&world, &format!("search={search}")).await.len(), 1, "{search}");
+        assert_eq!(page(&own.get(&format!("/1.0/audit?search={search}")).await).records.len(), count, "{search}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_names_the_credential_and_only_what_has_changed() {
+    let world = World::of(1).await;
+    project(&world, "shop", json!({})).await;
+    let client = world.client();
+    let mut shop = client.get("/1.0/projects/shop").await.ok();
+    shop["config"]["user.plan"] = json!("small");
+    shop["description"] = json!("A shop");
+    client.put("/1.0/projects/shop", shop).await.ok();
+    assert_eq!(described(&world, "search=change+project+shop").await, ["Change project: description, user.plan"]);
+    client.post("/1.0/network-acls", json!({"name": "web", "config": {"user.a": "b"}})).await.ok();
+    let mut acl = client.get("/1.0/network-acls/web").await.ok();
+    acl["ingress"] = json!([{"action": "allow", "state": "enabled"}]);
+    client.put("/1.0/network-acls/web", acl).await.ok();
+    assert_eq!(described(&world, "search=change+acl").await, ["Change network ACL: ingress"]);
+
+    let address = listen(&world, 0).await;
+    let owner = member_of(&world, address, &[(None, "admin")]).await;
+    let made = owner.post("/1.0/auth/identities/bearer", json!({"name": "ci"})).await.ok();
+    let request = Request::delete("/1.0/network-acls/web")
+        .header("authorization", format!("Bearer {}", made["token"].as_str().unwrap()));
+    Remote::new(address, false).request(request.body(Body::empty()).unwrap()).await.ok();
+    let of_owner = records(&world, &format!("identity=tls/{}", owner.fingerprint())).await;
+    let [.., creation, deletion] = &of_owner[..] else { panic!("{of_owner:?}") };
+    assert_eq!(creation.credential, "certificate");
+    assert_eq!(deletion.name, "ci");
+    assert_eq!(deletion.credential, format!("API token of {}", creation.name));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_backups_and_the_end_with_a_project_are_found_under_the_instance() {
+    let world = World::of(1).await;
+    project(&world, "shop", json!({})).await;
+    let client = world.client();
+    let web = json!({"name": "web", "source": {"type": "none"}});
+    client.done(client.post("/1.0/instances?project=shop", web).await).await;
+    let copy = json!({"name": "copy", "source": {"type": "copy", "source": "web", "project": "shop"}});
+    client.done(client.post("/1.0/instances", copy).await).await;
+    client.post("/1.0/backup-targets", json!({"name": "nas", "driver": "dir", "config": {"path": "/srv"}})).await.ok();
+    let run = client.post("/1.0/backup-targets/nas/backups?project=shop", json!({"name": "web"})).await;
+    client.done(run).await;
+    let backup = client.get("/1.0/backup-targets/nas/backups").await.ok()[0].as_str().unwrap().to_owned();
+    client.get(&format!("{backup}/files?path=/etc/shadow")).await;
+    let deletion = client.delete("/1.0/projects/shop?force=1").await;
+    assert!(deletion.code.is_success(), "{}", deletion.code);
+
+    let traced = async || {
+        let all = records(&world, "project=shop&object=/1.0/instances/web").await;
+        let own = all.into_iter().filter(|record| record.kind == Kind::Cluster && record.identity.starts_with("unix/"));
+        own.map(|record| record.description).collect::<Vec<_>>()
+    };
+    eventually("the deletion is recorded", async || traced().await.len() >= 4).await;
+    assert_eq!(traced().await, ["Read for copy", "Backup requested", "File read from backup", "Deleted with project"]);
+}

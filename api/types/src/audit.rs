@@ -50,6 +50,15 @@ pub struct Record {
     /// How the caller was authenticated.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub method: String,
+    /// The credential in words, such as `API token of alice`. It is not stored.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub credential: String,
+    /// For an API token, the identity that it belongs to.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub owner: String,
+    /// The name that the owner had at the time.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub owner_name: String,
     /// Absent if there was no caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
@@ -72,7 +81,10 @@ pub struct Record {
     /// The description of the operation, or what the cluster did, such as `instance-failover`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub action: String,
-    /// Names of the changed configuration keys, and `devices.NAME` for each changed device.
+    /// What was done, in words. It is not stored.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// Names of the changed configuration keys and fields, and `devices.NAME` for each changed device.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
     /// The program of an exec, without its arguments.

@@ -7,7 +7,10 @@ use basalt_port::clock;
 use basalt_service::{Call, Error};
 use basalt_types::audit::{Kind, MAX_LIMIT, PROVIDER, Record, Role};
 
+use super::words;
+
 const DEFAULT_LIMIT: usize = 100;
+const MAX_SEARCH_WORDS: usize = 16;
 
 /// What a caller may see.
 #[derive(Debug, Clone)]
@@ -35,9 +38,12 @@ impl Reader {
         }
         record.member.clear();
         record.detail.clear();
-        if record.identity == *identity {
+        if record.identity == *identity || record.owner == *identity && !identity.is_empty() {
             return Some(record);
         }
+        // Staff may have made the token.
+        record.owner.clear();
+        record.owner_name.clear();
         record.address.clear();
         if record.role == Some(Role::Provider) {
             record.identity = PROVIDER.into();
@@ -62,6 +68,8 @@ pub struct Query {
     project: Option<String>,
     identity: Option<String>,
     object: Option<String>,
+    /// In lower case.
+    search_words: Vec<String>,
 }
 
 impl Query {
@@ -79,7 +87,13 @@ impl Query {
         if object.as_ref().is_some_and(|path| !path.starts_with('/') || path.contains('?')) {
             return Err(Error::invalid("object", "must be a path without a query, such as /1.0/instances/c1"));
         }
+        let search = parameter("search").unwrap_or_default();
+        let search_words: Vec<String> = search.split_whitespace().map(str::to_lowercase).collect();
+        if search_words.len() > MAX_SEARCH_WORDS {
+            return Err(Error::invalid("search", format!("must have at most {MAX_SEARCH_WORDS} words")));
+        }
         Ok(Query {
+            search_words,
             reader,
             limit,
             since: time("since")?.unwrap_or(Timestamp(0)),
@@ -110,10 +124,37 @@ impl Query {
         let is_below = |object: &String| {
             record.object.strip_prefix(object).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
+        let names = [&record.identity, &record.name, &record.owner, &record.owner_name];
         let is_selected = (self.since..self.until).contains(&time)
             && self.project.as_ref().is_none_or(|project| *project == record.project)
-            && self.identity.as_ref().is_none_or(|identity| [&record.identity, &record.name].contains(&identity))
+            && self.identity.as_ref().is_none_or(|identity| names.contains(&identity))
             && self.object.as_ref().is_none_or(is_below);
-        is_selected.then_some((time, record))
+        if is_selected { Some((time, self.search(record)?)) } else { None }
+    }
+
+    /// Describes a record that the reader may see, and returns it if it has all the words that are searched.
+    pub fn search(&self, mut record: Record) -> Option<Record> {
+        words::describe(&mut record);
+        if self.search_words.is_empty() {
+            return Some(record);
+        }
+        let status = record.status.to_string();
+        let fields = [
+            &record.description,
+            &record.action,
+            &record.verb,
+            &record.object,
+            &record.project,
+            &record.identity,
+            &record.name,
+            &record.credential,
+            &record.address,
+            &record.member,
+            &record.error,
+            &record.operation,
+            &status,
+        ];
+        let text = fields.map(String::as_str).join("\n").to_lowercase();
+        self.search_words.iter().all(|word| text.contains(word)).then_some(record)
     }
 }

@@ -1,11 +1,15 @@
 //! Records from the events of this member.
 
-use basalt_service::event::Published;
+use std::net::SocketAddr;
+
+use basalt_model::{ProjectName, StateView};
+use basalt_service::event::{Published, Trace};
 use basalt_types::audit::{Kind, Record};
 use basalt_types::event::{Event, Lifecycle};
 use basalt_types::operation::Operation;
 use serde::de::DeserializeOwned;
 
+use crate::request::caller;
 use crate::request::scrub::{Scrubber, shortened};
 
 fn metadata<T: DeserializeOwned>(event: &Published) -> Option<T> {
@@ -33,6 +37,22 @@ pub(crate) fn end(event: &Published) -> Option<Record> {
     };
     record.error = Scrubber::default().clean(&operation.err, &record);
     Some(record)
+}
+
+/// Returns what a request has done to another object than the one at its path.
+pub(crate) fn traced(trace: &Trace, view: &StateView) -> Record {
+    let project = ProjectName::new(trace.project.as_str()).ok();
+    let address = trace.who.seen.address.parse::<SocketAddr>();
+    Record {
+        kind: Kind::Cluster,
+        role: Some(caller::role(&trace.who, project.as_ref())),
+        address: address.map(|address| address.ip().to_canonical().to_string()).unwrap_or_default(),
+        project: trace.project.clone(),
+        project_created_at: trace.project_created_at.clone(),
+        object: shortened(&path(&trace.object), 256),
+        action: trace.action.into(),
+        ..caller::record(&trace.who, view)
+    }
 }
 
 /// Returns what has happened without a request.

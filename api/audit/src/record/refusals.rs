@@ -73,7 +73,7 @@ fn keep_common(sum: &mut Record, record: &Record) {
             }
         )*};
     }
-    clear!(identity, name, method, address, verb, route, project, object, keys, program, error);
+    clear!(identity, name, owner, owner_name, method, address, verb, route, project, object, keys, program, error);
     if sum.role != record.role {
         sum.role = Some(Role::Outsider);
     }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_model::instance::{Config, Devices};
-use basalt_model::{InstanceName, NetworkKey, NetworkName, PoolName, ProfileName, ProjectName, keys};
-use basalt_service::Call;
+use basalt_model::keys;
 use serde_json::{Map, Value};
 
 use super::scrub::{OMITTED, shortened};
@@ -13,39 +11,10 @@ use super::scrub::{OMITTED, shortened};
 const MOST_KEYS: usize = 32;
 const LONGEST_KEY: usize = 64;
 
-/// The settings of an object before a request.
-#[derive(Debug, Default)]
-pub struct Settings {
-    config: Config,
-    devices: Devices,
-}
-
-impl Settings {
-    /// Returns the settings of the object at `path` in the view of `call`, for the kinds of object that have many.
-    pub fn of(call: &Call, path: &str) -> Option<Self> {
-        let view = &call.view;
-        let config = |config: &Config| Settings { config: config.clone(), devices: Devices::new() };
-        let both = |config: &Config, devices: &Devices| Settings { config: config.clone(), devices: devices.clone() };
-        Some(match path.split('/').skip(2).collect::<Vec<_>>()[..] {
-            [] => config(&basalt_service::server::shown_config(call)),
-            ["instances", name] => {
-                let spec = &view.instance(&call.project().ok()?, &InstanceName::new(name).ok()?)?.spec;
-                both(&spec.config, &spec.devices)
-            }
-            ["profiles", name] => {
-                let profile = view.profiles.get(&(call.profile_project().ok()?, ProfileName::new(name).ok()?))?;
-                both(&profile.config, &profile.devices)
-            }
-            ["projects", name] => config(&view.projects.get(&ProjectName::new(name).ok()?)?.config),
-            ["networks", name] => {
-                let key = NetworkKey { project: call.network_project().ok()?, name: NetworkName::new(name).ok()? };
-                config(&view.networks.get(&key)?.config)
-            }
-            ["storage-pools", name] => config(&view.pools.get(&PoolName::new(name).ok()?)?.config),
-            _ => return None,
-        })
-    }
-}
+/// The fields besides `config` and `devices` that requests can change. Clients also send back read-only ones.
+const EDITABLE: &str = "addresses auto_update backends certificate description disabled egress entries ephemeral \
+                        expires_at failure_domain groups ingress members name permissions ports profiles projects \
+                        properties public restricted roles target type";
 
 /// Returns a field of a body. As in the handlers, its name may have any case.
 pub fn field<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
@@ -53,42 +22,68 @@ pub fn field<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
     body.get(name).or_else(|| other_case().map(|(_, value)| value))
 }
 
-/// Returns the keys and devices in `body` that differ from `before`. If it `replaces` the object, those that it lacks count
-/// too.
-pub fn changed(body: &Value, before: &Settings, replaces: bool) -> Vec<String> {
+/// Returns the keys and devices in `body` that differ from the object `before`, and the fields that differ from those that
+/// it has. If `body` `replaces` the object, the keys and devices that it lacks count too.
+pub fn changed(body: &Value, before: &Value, replaces: bool) -> Vec<String> {
     let mut names = BTreeSet::new();
     if let Some(config) = field(body, "config").and_then(Value::as_object) {
         // Clients send back keys that they cannot change, and some of these are shown without being stored.
-        let editable = differences(config, &before.config, replaces).filter(|key| keys::instance::is_editable(key));
+        let editable = differences(config, &before["config"], replaces).filter(|key| keys::instance::is_editable(key));
         names.extend(editable.cloned());
     }
     if let Some(devices) = field(body, "devices").and_then(Value::as_object) {
         let is_same = |name: &String, device: &Value| {
-            let both = device.as_object().zip(before.devices.get(name));
+            let both = device.as_object().zip(before["devices"].get(name));
             both.is_some_and(|(device, present)| differences(device, present, true).next().is_none())
         };
         let different = devices.iter().filter(|(name, device)| !is_same(name, device)).map(|(name, _)| name);
-        let removed = before.devices.keys().filter(|name| replaces && !devices.contains_key(*name));
+        let removed = names_in(&before["devices"]).filter(|name| replaces && !devices.contains_key(*name));
         names.extend(different.chain(removed).map(|name| format!("devices.{name}")));
+    }
+    for name in EDITABLE.split(' ') {
+        if let Some(given) = field(body, name).filter(|given| !given.is_null())
+            && before.get(name).is_some_and(|present| !is_equivalent(given, present))
+        {
+            names.insert(name.to_owned());
+        }
     }
     let more = (names.len() > MOST_KEYS).then(|| OMITTED.to_owned());
     names.iter().take(MOST_KEYS).map(|name| shortened(name, LONGEST_KEY)).chain(more).collect()
 }
 
+fn names_in(object: &Value) -> impl Iterator<Item = &String> {
+    object.as_object().into_iter().flat_map(Map::keys)
+}
+
+/// Whether two values are the same, apart from empty fields, which some clients omit and others add.
+fn is_equivalent(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Object(_), Value::Object(_)) => {
+            names_in(one).chain(names_in(other)).all(|name| is_equivalent(&one[name], &other[name]))
+        }
+        (Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
+        }
+        (Value::Null, Value::String(text)) | (Value::String(text), Value::Null) => text.is_empty(),
+        (Value::Null, Value::Array(list)) | (Value::Array(list), Value::Null) => list.is_empty(),
+        _ => one == other,
+    }
+}
+
 fn differences<'a>(
     given: &'a Map<String, Value>,
-    present: &'a Config,
+    present: &'a Value,
     replaces: bool,
 ) -> impl Iterator<Item = &'a String> {
     let differs = |(key, value): &(&String, &Value)| {
-        let old = present.get(*key).map(String::as_str);
+        let old = present.get(*key).and_then(Value::as_str);
         match value {
             Value::String(new) => old != Some(new),
             other => old.and_then(|old| old.parse::<Value>().ok()).as_ref() != Some(other),
         }
     };
     let is_removed = move |key: &&String| replaces && !given.contains_key(*key);
-    given.iter().filter(differs).map(|(key, _)| key).chain(present.keys().filter(is_removed))
+    given.iter().filter(differs).map(|(key, _)| key).chain(names_in(present).filter(is_removed))
 }
 
 #[cfg(test)]
@@ -99,10 +94,10 @@ mod tests {
 
     #[test]
     fn only_differences_are_named() {
-        let before = Settings {
-            config: serde_json::from_value(json!({"same": "1", "other": "1", "gone": "1"})).unwrap(),
-            devices: serde_json::from_value(json!({"root": {"path": "/"}, "a": {"x": "1"}, "b": {}})).unwrap(),
-        };
+        let before = json!({
+            "config": {"same": "1", "other": "1", "gone": "1"},
+            "devices": {"root": {"path": "/"}, "a": {"x": "1"}, "b": {}},
+        });
         let body = json!({"Config": {"same": 1, "other": "2", "new": ""}, "devices": {"root": {"path": "/"}, "a": {}}});
         assert_eq!(changed(&body, &before, false), ["devices.a", "new", "other"]);
         assert_eq!(changed(&body, &before, true), ["devices.a", "devices.b", "gone", "new", "other"]);
@@ -111,7 +106,7 @@ mod tests {
     #[test]
     fn a_record_has_room_for_few_names() {
         let config: Map<String, Value> = (0..100).map(|n| (format!("{n}{}", "k".repeat(500)), json!("v"))).collect();
-        let names = changed(&json!({"config": config}), &Settings::default(), false);
+        let names = changed(&json!({"config": config}), &Value::Null, false);
         assert_eq!((names.len(), names[0].len()), (MOST_KEYS + 1, LONGEST_KEY + OMITTED.len()));
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Audit {
     /// Only records before this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Only records of this identity: its name, or METHOD/ID
+    /// Only records of this identity and its API tokens: its name, or METHOD/ID
     #[arg(long)]
     identity: Option<String>,
     /// Only records of the object at this API path, and of those below it
@@ -31,6 +31,9 @@ pub(crate) struct Audit {
     /// Only records of this instance
     #[arg(long, value_name = "NAME", conflicts_with = "object")]
     instance: Option<String>,
+    /// Only records that contain all of these words; the whole log is searched
+    #[arg(long, value_name = "WORDS")]
+    search: Option<String>,
     /// Number of records
     #[arg(short = 'n', long, value_name = "COUNT", default_value = "100", value_parser = count)]
     limit: usize,
@@ -43,7 +46,7 @@ pub(crate) struct Audit {
 
 /// Columns of CSV: the fields of a record.
 const FIELDS: &str = "id time member kind identity name method role address verb route project object action keys \
-                      program status error operation detail count";
+                      program status error operation detail count credential owner description";
 
 fn count(text: &str) -> Result<usize, &'static str> {
     text.parse().ok().filter(|count| *count > 0).ok_or("must be a whole number from 1")
@@ -81,6 +84,7 @@ fn path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
         .with_some("until", until.as_deref())
         .with_some("project", if instance.is_some() { Some(client.project()) } else { project })
         .with_some("identity", args.identity.as_deref())
+        .with_some("search", args.search.as_deref())
         .with_some("object", instance.as_deref().or(args.object.as_deref()))
 }
 
@@ -161,26 +165,23 @@ fn summary(records: &[Record]) -> Table {
     let mut table = Table::new(["TIME (UTC)", "IDENTITY", "ADDRESS", "PROJECT", "OBJECT", "ACTION", "RESULT"]);
     for record in records {
         let time = record.time.get(..19).unwrap_or(&record.time).replace('T', " ");
-        let identity = if record.name.is_empty() { &record.identity } else { &record.name };
         let object = record.object.trim_prefix("/1.0/");
-        let cells = [&time, identity, &record.address, &record.project, object, &action(record), &result(record)];
+        let cells =
+            [time.as_str(), &caller(record), &record.address, &record.project, object, action(record), &result(record)];
         table.row(cells.map(one_line));
     }
     table
 }
 
-fn action(record: &Record) -> String {
-    let what = match record.kind {
-        Kind::Login => format!("Login ({})", record.method),
-        Kind::Request if record.action.is_empty() => {
-            let below = record.route.rsplit_once("}/").map_or("", |(_, below)| below);
-            format!("{} {}", record.verb, if below.ends_with('}') { "" } else { below })
-        }
-        Kind::Request | Kind::Operation | Kind::Cluster => record.action.clone(),
-    };
-    let details = record.keys.iter().chain([&record.program, &record.detail]).filter(|text| !text.is_empty());
-    let details = details.map(String::as_str).collect::<Vec<_>>().join(", ");
-    if details.is_empty() { what.trim().to_owned() } else { format!("{}: {details}", what.trim()) }
+/// A token may have the name of a user.
+fn caller(record: &Record) -> String {
+    let name = if record.name.is_empty() { &record.identity } else { &record.name };
+    if record.credential.is_empty() { name.clone() } else { format!("{name} ({})", record.credential) }
+}
+
+/// Servers of release 0.1.0 send no description.
+fn action(record: &Record) -> &str {
+    [&record.description, &record.action].into_iter().find(|text| !text.is_empty()).unwrap_or(&record.verb)
 }
 
 fn result(record: &Record) -> String {
@@ -215,14 +216,15 @@ mod tests {
             route: "/1.0/instances/{name}/files".into(),
             object: "/1.0/instances/a\n\x1b[2J".into(),
             keys: vec!["@a".into(), "b".into()],
+            description: "Read file: @a, b".into(),
             status: 403,
             error: "no".into(),
             count: 5,
             ..Record::default()
         }];
-        let csv = "1-7,,,request,'=cmd(),,,,,GET,/1.0/instances/{name}/files,,/1.0/instances/a\\x0a\\x1b[2J,,'@a b,,403,no,,,5\n";
+        let csv = "1-7,,,request,'=cmd(),,,,,GET,/1.0/instances/{name}/files,,/1.0/instances/a\\x0a\\x1b[2J,,'@a b,,403,no,,,5,,,\"Read file: @a, b\"\n";
         assert_eq!(fields(&records).unwrap().csv(), csv);
         let table = summary(&records).boxed();
-        assert!(table.contains("| instances/a\\x0a\\x1b[2J | GET files: @a, b | 403 no (5 times) |"), "{table}");
+        assert!(table.contains("| instances/a\\x0a\\x1b[2J | Read file: @a, b | 403 no (5 times) |"), "{table}");
     }
 }

@@ -35,6 +35,13 @@ step("creates a tenant, who sees only its own project", async () => {
     assert.deepEqual([...new Set(records.map(({ kind }) => kind))].sort(), ["login", "operation", "request"]);
   });
 
+  // Only the server can match a word that no column shows.
+  await tenant.visit("/audit");
+  await tenant.page.getByRole("searchbox", { name: "Search the log" }).fill("nonesuch");
+  await tenant.page.getByText("No records match").waitFor();
+  await tenant.page.getByRole("searchbox", { name: "Search the log" }).fill("POST instances/shop");
+  await tenant.page.getByRole("grid").getByText("Creating instance").first().waitFor();
+
   await tenant.visit("/instances?all=1");
   assert.deepEqual(await tenant.page.getByRole("grid").getByRole("link").allInnerTexts(), ["shop"]);
   await tenant.page.getByRole("button", { name: /^Project:/ }).click();

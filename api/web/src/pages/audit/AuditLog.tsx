@@ -1,8 +1,23 @@
-import { useInfiniteQuery } from "@tanstack/react-query";
+import { keepPreviousData, useInfiniteQuery } from "@tanstack/react-query";
 import { Download, ScrollText } from "lucide-react";
-import { useMemo, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 import { send } from "../../api";
-import { Button, Command, Dialog, Empty, ErrorNotice, Facts, Notice, notify, Status, Table, Time } from "../../ui";
+import {
+  Button,
+  Command,
+  Dialog,
+  Empty,
+  ErrorNotice,
+  Facts,
+  Notice,
+  notify,
+  SearchField,
+  Status,
+  Table,
+  Time,
+  useFilter,
+  useSearchParam,
+} from "../../ui";
 import { type AuditRecord, commandFor, exportCsv, type Filter, missingOf, pageOf } from "./records";
 import { objectOf, what, who, withoutEndedStarts } from "./words";
 
@@ -26,13 +41,25 @@ function Result({ record }: { record: AuditRecord }) {
 }
 
 /** The newest records that pass a filter, with older ones on request. */
-export function AuditLog(filter: Filter) {
+export function AuditLog(scope: Filter) {
+  const [typed, setSearch] = useFilter("search");
+  const [search] = useSearchParam("search");
+  const filter = { ...scope, search };
   const query = useInfiniteQuery({
     queryKey: [pageOf(filter, PAGE).url],
     queryFn: async ({ pageParam, signal }) => (await send(pageOf(filter, PAGE, pageParam), signal)).data,
     initialPageParam: "",
     getNextPageParam: ({ cursor }) => cursor || undefined,
+    // The search field must stay while the next result loads.
+    placeholderData: keepPreviousData,
   });
+  // Members search for a limited time, so a page can be short although older records match.
+  const found = query.data?.pages.reduce((sum, page) => sum + page.records.length, 0) ?? 0;
+  const continues = query.hasNextPage && found < PAGE && !query.isError;
+  const { isFetching, fetchNextPage } = query;
+  useEffect(() => {
+    if (continues && !isFetching) void fetchNextPage();
+  }, [continues, isFetching, fetchNextPage]);
   const data = useMemo(
     () => query.data && withoutEndedStarts(query.data.pages.flatMap((page) => page.records)),
     [query.data],
@@ -41,6 +68,7 @@ export function AuditLog(filter: Filter) {
   const [open, setOpen] = useState<AuditRecord>();
   const toolbar = (
     <>
+      <SearchField label="Search the log" hint="All words must match." value={typed} onChange={setSearch} />
       {query.hasNextPage && (
         <Button disabled={query.isFetchingNextPage} onPress={() => query.fetchNextPage()}>
           Load older records
@@ -62,13 +90,13 @@ export function AuditLog(filter: Filter) {
         label="records"
         rows={{ data, error: query.error, refetch: query.refetch }}
         rowKey={({ id }) => id}
-        partial={query.hasNextPage}
+        filter={false}
         onOpen={setOpen}
         toolbar={toolbar}
         empty={
           <Empty
             icon={ScrollText}
-            title={query.hasNextPage ? "No recent records match" : "No records match"}
+            title={continues ? "Searching older records…" : "No records match"}
             action={<Command text={commandFor(filter)} />}
           >
             Changes, logins, refusals and the use of consoles are recorded.
@@ -86,6 +114,7 @@ export function AuditLog(filter: Filter) {
             cell: (record) => <Result record={record} />,
             width: 104,
           },
+          { title: "Credential", value: ({ credential }) => credential, width: 130, grow: 1, optional: 5 },
           { title: "Address", value: ({ address }) => address, width: 130, mono: true, optional: 4 },
         ]}
       />
@@ -115,7 +144,7 @@ function Details({ record, filter, onClose }: { record: AuditRecord; filter: Fil
   const {
     time,
     identity,
-    method,
+    credential,
     address,
     verb,
     route,
@@ -133,7 +162,7 @@ function Details({ record, filter, onClose }: { record: AuditRecord; filter: Fil
   const texts = {
     Time: time,
     Identity: identity,
-    "Logged in by": method,
+    Credential: credential,
     Address: address,
     Request: verb && `${verb} ${route ?? ""}`,
     Object: object,

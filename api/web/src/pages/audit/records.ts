@@ -9,6 +9,7 @@ export interface Filter {
   identity?: string;
   since?: string;
   until?: string;
+  search?: string;
 }
 
 export function pageOf({ instance, ...filter }: Filter, limit: number, cursor = "") {
@@ -54,6 +55,9 @@ const FIELDS = [
   "operation",
   "detail",
   "count",
+  "credential",
+  "owner",
+  "description",
 ] as const;
 
 /** The browser holds an export in memory. */

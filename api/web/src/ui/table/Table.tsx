@@ -31,8 +31,6 @@ export interface TableProps<T> {
   sort?: string;
   /** Default: shown with `fill`, or for more than ten rows. */
   filter?: boolean;
-  /** There are more rows than have been loaded. */
-  partial?: boolean;
   /** Beside the filter. */
   toolbar?: ReactNode;
   /** Shown if there are no rows: an `Empty`. */
@@ -72,9 +70,7 @@ function LoadedTable<T>(props: TableProps<T> & { rows: readonly T[] }) {
           {toolbar}
           {filters && (
             <span className="table-count" role="status">
-              {filter
-                ? `${count(matching.length)} of ${count(rows.length)}`
-                : `${count(rows.length)} ${props.partial ? "loaded" : "in total"}`}
+              {filter ? `${count(matching.length)} of ${count(rows.length)}` : `${count(rows.length)} in total`}
             </span>
           )}
         </div>

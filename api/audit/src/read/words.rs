@@ -1,0 +1,123 @@
+//! Describes records in words. The server does that when it reads them, so that a search finds what clients show, also in
+//! the records of earlier releases.
+
+use basalt_types::audit::{Kind, Record};
+
+/// By verb and end of the route, the requests that their route does not describe well.
+const REQUESTS: &[(&str, &str, &str)] = &[
+    ("PUT", "/1.0", "Change server"),
+    ("PATCH", "/1.0", "Change server"),
+    ("PUT", "/cluster/certificate", "Replace API certificate"),
+    ("PUT", "/cluster/web-certificate", "Replace web certificate"),
+    ("POST", "/auth/logins", "Login attempt"),
+    ("POST", "/links/inspect", "Open link"),
+    ("POST", "/auth/tickets", "Prepare download"),
+    ("POST", "/account/totp", "Set up second factor"),
+    ("POST", "/totp/disable", "Remove second factor"),
+    ("POST", "/identities/local", "Create user"),
+    ("POST", "/identities/bearer", "Create API token"),
+    ("POST", "/identities/tls", "Add certificate"),
+    ("POST", "/files", "Write file"),
+    ("GET", "/sftp", "Open SFTP session"),
+    ("GET", "/export", "Download export"),
+];
+
+/// The segments of routes that users know by another name than their singular.
+const NOUNS: &[(&str, &str)] = &[
+    ("aliases", "image alias"),
+    ("bearer", "API token"),
+    ("containers", "instance"),
+    ("identities", "identity"),
+    ("local", "user"),
+    ("network-acls", "network ACL"),
+    ("oidc", "user"),
+    ("tls", "certificate"),
+    ("virtual-machines", "instance"),
+];
+
+/// Fills in `description` and `credential`.
+pub(super) fn describe(record: &mut Record) {
+    record.description = description(record);
+    record.credential = credential(record);
+}
+
+fn description(record: &Record) -> String {
+    let what = match record.kind {
+        Kind::Login => "Login".to_owned(),
+        Kind::Cluster => capitalized(&record.action.replace('-', " ")),
+        Kind::Request | Kind::Operation if record.action.is_empty() => request(&record.verb, &record.route),
+        Kind::Request | Kind::Operation => record.action.clone(),
+    };
+    let details = record.keys.iter().chain([&record.program, &record.detail]).filter(|text| !text.is_empty());
+    let details: Vec<&str> = details.map(String::as_str).collect();
+    if details.is_empty() { what } else { format!("{what}: {}", details.join(", ")) }
+}
+
+fn request(verb: &str, route: &str) -> String {
+    if let Some((.., text)) = REQUESTS.iter().find(|(known, end, _)| *known == verb && route.ends_with(end)) {
+        return (*text).to_owned();
+    }
+    let Some(segment) = route.rsplit('/').find(|segment| !segment.is_empty() && !segment.starts_with('{')) else {
+        return verb.to_owned();
+    };
+    let noun = match NOUNS.iter().find(|(known, _)| *known == segment) {
+        Some((_, noun)) => (*noun).to_owned(),
+        None => segment.trim_suffix('s').replace('-', " "),
+    };
+    let names_object = route.ends_with('}') && !route.ends_with("{kind}");
+    match verb {
+        "GET" | "HEAD" => format!("Read {noun}"),
+        "PUT" | "PATCH" => format!("Change {noun}"),
+        "DELETE" => format!("Delete {noun}"),
+        "POST" if names_object => format!("Rename or move {noun}"),
+        "POST" if segment.ends_with('s') => format!("Create {noun}"),
+        "POST" => capitalized(&noun),
+        _ => format!("{verb} {noun}"),
+    }
+}
+
+fn credential(record: &Record) -> String {
+    let method = record.identity.split_once('/').map_or("", |(method, _)| method);
+    let held = match method {
+        "bearer" if record.owner_name.is_empty() => "API token".to_owned(),
+        "bearer" => format!("API token of {}", record.owner_name),
+        "tls" => "certificate".to_owned(),
+        "unix" => "Unix socket".to_owned(),
+        "oidc" => "identity provider".to_owned(),
+        "cluster" => "certificate of a member".to_owned(),
+        _ => String::new(),
+    };
+    if record.method.is_empty() || record.method == method {
+        held
+    } else if held.is_empty() {
+        format!("login by {}", record.method)
+    } else {
+        format!("{held}, login by {}", record.method)
+    }
+}
+
+fn capitalized(text: &str) -> String {
+    let mut characters = text.chars();
+    characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_names_the_kind_of_its_object() {
+        for (verb, route, text) in [
+            ("PATCH", "/1.0", "Change server"),
+            ("PUT", "/1.0/network-acls/{name}", "Change network ACL"),
+            ("DELETE", "/1.0/auth/identities/bearer/{name}", "Delete API token"),
+            ("GET", "/1.0/backup-targets/{name}/backups/{backup}/files", "Read file"),
+            ("POST", "/1.0/storage-pools/{name}/volumes/{kind}", "Create volume"),
+            ("POST", "/1.0/profiles/{name}", "Rename or move profile"),
+            ("POST", "/1.0/cluster/members/{name}/fence", "Fence"),
+            ("GET", "", "GET"),
+        ] {
+            assert_eq!(request(verb, route), text);
+        }
+    }
+}
