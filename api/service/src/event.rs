@@ -15,6 +15,8 @@ use basalt_port::clock;
 use basalt_types::event::{Event, Kind, Lifecycle, Requestor};
 use tokio::sync::broadcast;
 
+use crate::identity::Identity;
+
 /// Maximum number of events that a listener may lag behind.
 const BACKLOG: usize = 8192;
 
@@ -30,6 +32,17 @@ pub struct Happening {
     pub project: Option<ProjectName>,
     pub requestor: Option<Requestor>,
     pub context: serde_json::Map<String, serde_json::Value>,
+}
+
+/// What a request has done to another object than the one at its path. Only the audit log receives it.
+#[derive(Debug)]
+pub struct Trace {
+    pub who: Identity,
+    pub action: &'static str,
+    /// URL of the object.
+    pub object: String,
+    pub project: String,
+    pub project_created_at: String,
 }
 
 /// An event and its JSON text, serialised once for all listeners.
@@ -68,12 +81,28 @@ pub struct EventHub {
     cluster: Arc<dyn Cluster>,
     local: broadcast::Sender<Arc<Published>>,
     everywhere: broadcast::Sender<Arc<Published>>,
+    traces: broadcast::Sender<Arc<Trace>>,
 }
 
 impl EventHub {
     /// Creates a hub that marks events with this member's name.
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
-        EventHub { cluster, local: broadcast::Sender::new(BACKLOG), everywhere: broadcast::Sender::new(BACKLOG) }
+        EventHub {
+            cluster,
+            local: broadcast::Sender::new(BACKLOG),
+            everywhere: broadcast::Sender::new(BACKLOG),
+            traces: broadcast::Sender::new(BACKLOG),
+        }
+    }
+
+    pub(crate) fn trace(&self, trace: Trace) {
+        // Sending fails only if there is no audit log.
+        let _ = self.traces.send(Arc::new(trace));
+    }
+
+    /// Subscribes to the traces of this member.
+    pub fn traces(&self) -> broadcast::Receiver<Arc<Trace>> {
+        self.traces.subscribe()
     }
 
     /// Publishes a lifecycle event.

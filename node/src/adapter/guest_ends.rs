@@ -1,6 +1,6 @@
 //! Publishes the ends of guests that nobody has requested as lifecycle events.
 
-use basalt_agent::instance::end::End;
+use basalt_agent::instance::end::{End, EndKind};
 use basalt_service::event::{EventHub, Happening};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -18,14 +18,19 @@ pub async fn publish(mut ends: Receiver<End>, events: EventHub) {
     }
 }
 
-fn happening(End { project, name, crash }: End) -> Happening {
+fn happening(End { project, name, kind }: End) -> Happening {
+    let (action, reason) = match kind {
+        EndKind::Shutdown => ("instance-shutdown", None),
+        EndKind::Crash(why) => ("instance-crashed", Some(why)),
+        EndKind::Deletion => ("instance-deleted", Some("ephemeral".to_owned())),
+    };
     Happening {
-        action: if crash.is_some() { "instance-crashed" } else { "instance-shutdown" }.into(),
+        action: action.into(),
         source: format!("/1.0/instances/{name}"),
         name: name.to_string(),
         project: Some(project),
         requestor: None,
-        context: crash.into_iter().map(|why| ("reason".to_owned(), why.into())).collect(),
+        context: reason.into_iter().map(|why| ("reason".to_owned(), why.into())).collect(),
     }
 }
 
@@ -36,9 +41,9 @@ mod tests {
     #[test]
     fn a_crash_has_its_own_event() {
         let one = basalt_model::testing::instance("a");
-        let event = |crash| happening(End { project: one.project.clone(), name: one.name.clone(), crash });
-        let crashed = event(Some("panic".into()));
-        assert_eq!([event(None).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
+        let event = |kind| happening(End { project: one.project.clone(), name: one.name.clone(), kind });
+        let crashed = event(EndKind::Crash("panic".into()));
+        assert_eq!([event(EndKind::Shutdown).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
         assert_eq!(crashed.context["reason"], "panic");
     }
 }

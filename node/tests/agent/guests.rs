@@ -303,7 +303,7 @@ async fn each_end_without_a_request_is_announced_once() {
         node.followed(&agent).await;
         assert!(node.host.kill(id).unwrap());
         let end = tokio::time::timeout(Duration::from_secs(20), ends.recv()).await.unwrap().unwrap();
-        assert_eq!((end.name.as_str(), end.crash), (name, None));
+        assert_eq!((end.name.as_str(), end.kind), (name, basalt_agent::instance::end::EndKind::Shutdown));
     }
     assert_eq!([node.settled(restarted).await.0, node.settled(ended).await.0], [Phase::Running, Phase::Stopped]);
     assert!(ends.try_recv().is_err());

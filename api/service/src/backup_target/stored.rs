@@ -3,20 +3,18 @@
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
 use basalt_port::backup_targets::{Stored, StoredSeries};
-use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_scheduler::snapshot_schedule::MINUTE;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;
 
-use super::{ROOT, find, url, visible, volumes};
+use super::{ROOT, find, series, url, visible, volumes};
 use crate::backup::reported;
 use crate::call::Call;
 use crate::error::{Error, refuse};
-use crate::instance::import::new_volumes::NewVolumes;
-use crate::instance::import::{self, owner};
-use crate::instance::{new_instance, shared_volumes};
+use crate::instance::import::{self, Purpose, owner};
+use crate::instance::new_instance;
 use crate::operation::New;
 use crate::outcome::{self, Listed, Outcome};
 use crate::volume::find::named;
@@ -95,6 +93,7 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
         at,
     }))
     .await?;
+    call.trace("backup-requested", source.clone(), &call.project()?);
     let new = New {
         description: "Backing up",
         project: call.project().ok(),
@@ -120,40 +119,38 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     let target = new_instance::target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
     call.on(owner)?;
-    let wire::RestorePost { name, pool, instance_only } = body;
+    let wire::RestorePost { name, share_disks, pool, instance_only } = body;
     let file = visible::open(&call, &backup_target, &backup, false).await?;
     let mut index = file.index().clone();
+    let all = visible::list(&call, &backup_target).await?;
+    if let Some(listed) = all.iter().find(|listed| listed.backups.iter().any(|one| one.id == backup)) {
+        series::rename(&mut index, &listed.index.name);
+    }
     if index.config.container.is_some() {
         if instance_only {
             index.volumes.clear();
         }
-        let wanted = import::ImportOptions { project, target, name, pool };
-        let volumes = volumes::plan(&call, (&backup_target, false), &wanted, index).await?;
-        return Box::pin(restore_instance(call, wanted, file, volumes)).await;
+        let wanted = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
+        let planned = volumes::plan(&call, (&backup_target, false), &wanted, index).await?;
+        let (instance, snapshots, warnings) = planned.records(&wanted)?;
+        let started = Box::pin(planned.start((instance, snapshots, file), call, None)).await?;
+        return outcome::warned(outcome::started(&started), warnings);
     }
     let pool = import::pool(&call.view, &project, &pool, &index)?;
-    let (restore, warnings) = checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?;
+    let name = if name.is_empty() { &index.name } else { &name };
+    let (restore, warnings) = checked(&call, (&call.pool(pool.as_str())?, name), file, false)?;
     outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
-}
-
-async fn restore_instance(
-    call: Call,
-    wanted: import::ImportOptions,
-    file: Box<dyn BackupFile>,
-    planned: NewVolumes,
-) -> Outcome {
-    let is_second = import::is_second(&call.view, &wanted, &planned.index);
-    let (mut instance, snapshots, mut warnings) = planned.records(wanted)?;
-    if is_second {
-        warnings.extend(reported(shared_volumes::detach_host_paths(&call.view, &mut instance)));
-    }
-    warnings.extend(shared_volumes::warnings(&planned.preview.view, &instance));
-    outcome::warned(outcome::started(&planned.start((instance, snapshots, file), call, None).await?), warnings)
 }
 
 pub async fn delete(call: Call, name: String, backup: String) -> Outcome {
     let backup_target = find(&call, &name)?;
+    // A damaged backup cannot be opened, and must still be removed.
+    let opened = call.ports.backup_targets.open(&backup_target.name, &backup, false).await;
+    let index = opened.map(|file| file.index().clone());
     call.ports.backup_targets.remove(&backup_target.name, &backup).await?;
+    if let Ok(index) = index {
+        call.trace_backup("backup-deleted", &index);
+    }
     outcome::done()
 }
 

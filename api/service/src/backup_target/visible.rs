@@ -7,6 +7,7 @@ use basalt_port::backups::BackupFile;
 use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Index;
 
+use super::series;
 use crate::call::Call;
 use crate::error::Error;
 
@@ -25,6 +26,7 @@ pub(super) fn target(call: &Call, name: &str) -> Result<BackupTargetName, Error>
 pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<StoredSeries>, Error> {
     let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redacted(call, target, error))?;
     all.retain(|series| is_visible(call, target, &series.index));
+    all.iter_mut().for_each(|found| series::follow(call, found));
     Ok(all)
 }
 
@@ -37,7 +39,11 @@ pub(super) async fn open(
 ) -> Result<Box<dyn BackupFile>, Error> {
     let file =
         call.ports.backup_targets.open(target, id, check).await.map_err(|error| redacted(call, target, error))?;
-    if is_visible(call, target, file.index()) { Ok(file) } else { Err(missing()) }
+    if !is_visible(call, target, file.index()) {
+        return Err(missing());
+    }
+    call.trace_backup("backup-read-for-restore", file.index());
+    Ok(file)
 }
 
 fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {

@@ -41,6 +41,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         return Err(Error::Refused(running::PUBLISH.into()));
     }
     call.on(node)?;
+    call.trace_instance("published-as-image", &instance);
     let wanted = Publish {
         instance: instance.id,
         snapshot,

@@ -1,18 +1,16 @@
 //! Brings a copy up to date. Its placement stays the same.
 
-use std::collections::BTreeMap;
-
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Instance, Kind, Spec};
 use basalt_model::keys::disk::SOURCE;
 use basalt_model::keys::instance::VOLATILE;
-use basalt_model::snapshot::Snapshot;
-use basalt_model::{ClusterState, Command, InstanceName, ProjectName, SnapshotId, SnapshotName, Timestamp};
-use basalt_types::instance::Post;
+use basalt_model::{ClusterState, Command, InstanceName, ProjectName, SnapshotId};
+use basalt_types::instance::{Post, Source};
 use serde_json::Map;
 
 use super::rebuild::reachable;
-use super::{copy, delete, refresh_config, shared_volumes, stopped};
+use super::shared_volumes::{self, SourceLocation};
+use super::{copy, copy_volumes, delete, refresh_config, stopped};
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
@@ -45,8 +43,9 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
         differences(&call, (&source, &target), body.source.refresh_exclude_older)
     };
     let (wanted, warnings) = configuration(&call, (&source, &target), &body)?;
+    call.trace_instance("read-for-copy", &source);
     let content = (CopyOf { source: source.id, point, snapshots }, obsolete);
-    outcome::warned(in_place(call, target, content, wanted).await, warnings)
+    outcome::warned(in_place(call, target, content, wanted, body.source).await, warnings)
 }
 
 /// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
@@ -56,20 +55,12 @@ fn differences(
     (source, target): (&Instance, &Instance),
     exclude_older: bool,
 ) -> (Vec<(SnapshotId, SnapshotId)>, Vec<SnapshotId>) {
-    let ready = |of: &Instance| -> BTreeMap<SnapshotId, (SnapshotName, Timestamp)> {
-        let ready = call.view.snapshots_of(of.id).filter(|s| s.is_ready());
-        ready.map(|s: &Snapshot| (s.id, (s.name.clone(), s.created_at))).collect()
-    };
-    let (theirs, own) = (ready(source), ready(target));
-    let is_common = |snapshot: &(SnapshotName, Timestamp)| own.values().any(|held| held == snapshot);
-    let common = theirs.values().filter(|snapshot| is_common(snapshot));
-    let newest = common.map(|(_, created_at)| *created_at).max().filter(|_| exclude_older);
+    let theirs = call.view.snapshots_of_any(source.id.into());
+    let own = call.view.snapshots_of_any(target.id.into());
+    let found = crate::snapshot_identity::differences(theirs, own, exclude_older);
     let mut missing = copy::snapshots(call, source);
-    missing.retain(|(id, _)| {
-        theirs.get(id).is_some_and(|found| !is_common(found) && newest.is_none_or(|newest| found.1 > newest))
-    });
-    let obsolete = own.iter().filter(|(_, snapshot)| !theirs.values().any(|held| held == *snapshot));
-    (missing, obsolete.map(|(id, _)| *id).collect())
+    missing.retain(|(id, _)| found.missing.contains(id));
+    (missing, found.obsolete)
 }
 
 /// Returns the spec that `target` gets, and warnings. Without one, only its content is refreshed.
@@ -92,11 +83,10 @@ fn configuration(
     wanted.config.extend(given);
     let theirs = call.view.expanded_devices(&source.project, &source.spec);
     let is_asked = |device: &str| {
-        body.devices
-            .get(device)
-            .is_some_and(|asked| SOURCE.text(asked) != theirs.get(device).and_then(|own| SOURCE.text(own)))
+        let of_source = theirs.get(device).and_then(|properties| SOURCE.text(properties));
+        body.source.share_disks || body.devices.get(device).is_some_and(|asked| SOURCE.text(asked) != of_source)
     };
-    let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, is_asked);
+    let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, SourceLocation::ThisCluster, is_asked);
     let warnings = kept.into_iter().chain(shared).chain(refresh_config::lost(target, &wanted)).collect();
     Ok((Some(wanted), warnings))
 }
@@ -120,8 +110,10 @@ async fn in_place(
     target: Instance,
     (source, obsolete): (CopyOf, Vec<SnapshotId>),
     wanted: Option<Spec>,
+    options: Source,
 ) -> Outcome {
     let id = target.id;
+    let source_id = source.source;
     let command = |expect| {
         let (source, obsolete) = (Box::new(source.clone()), obsolete.clone());
         Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
@@ -147,6 +139,7 @@ async fn in_place(
             handle.metadata("warning", warning.into());
         }
         call.happened_to("instance-updated", &target);
+        copy_volumes::refresh(&call, source_id, id, &options).await?;
         Ok(Map::new())
     })
 }

@@ -11,6 +11,9 @@ use crate::error::Error;
 use crate::instance::delete::may_be_deleted;
 use crate::wait;
 
+/// Action in the audit log.
+const DELETED: &str = "deleted-with-project";
+
 /// Deletes everything in a project. If an object is created meanwhile, the removal of the project fails and the client
 /// has to repeat the request, as it does after an interruption.
 pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error> {
@@ -25,6 +28,7 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
     }
     for instance in &held {
         call.force_run(instance.id, Intent::Deleted).await?;
+        call.trace_instance(DELETED, instance);
     }
     for instance in held {
         let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
@@ -42,6 +46,7 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
         let path = object.path();
         let Some(removal) = object.removal else { continue };
         call.propose(removal).await?;
+        call.trace(DELETED, path.clone(), project);
         if object.section == Section::Images {
             call.happened_in("image-deleted", path, project);
         }

@@ -1,12 +1,10 @@
 //! Copies a volume, or one of its snapshots, within this cluster, or brings an earlier copy up to date.
 
-use std::collections::BTreeSet;
-
 use basalt_model::command::VolumeCommand;
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
 use basalt_model::volume::{CopyOf, CustomVolume, Origin, Work};
-use basalt_model::{ClusterState, Command, SnapshotId, SnapshotName, Timestamp, VolumeId};
+use basalt_model::{ClusterState, Command, SnapshotId, VolumeId};
 use basalt_types::volume::{Post, Source};
 use serde_json::Map;
 
@@ -15,6 +13,7 @@ use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
 use crate::outcome::{self, Outcome};
+use crate::snapshot_identity::{Differences, differences};
 use crate::volume_resource::url;
 use crate::wait;
 
@@ -25,6 +24,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
         return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
     }
+    call.trace_volume("read-for-copy", &source);
     if body.source.refresh {
         let project = call.project()?;
         let target = find::named(&call.view, (&pool.name, &project), &body.name, call.target()).cloned();
@@ -110,7 +110,8 @@ pub(crate) fn plan(
     (CopyOf { source, point, snapshots: ids, moves: false }, snapshots.into_iter().map(|(_, new)| new).collect())
 }
 
-/// Copies the source's content and any missing snapshots to `target`. Its own snapshots and its configuration are kept.
+/// Gives `target` the content of its source, and the same snapshots if snapshots are copied at all. It keeps its
+/// configuration, except for a size that is too small.
 async fn refresh(
     call: Call,
     target: CustomVolume,
@@ -121,89 +122,22 @@ async fn refresh(
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
     }
     refuse(wait::lost_owner(&call.view, target.id))?;
-    let mut snapshots =
-        if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
-    let renamed = {
-        let held = call.view.snapshots_of_volume(target.id).filter(|snapshot| snapshot.holds_name());
-        missing(&mut snapshots, &held.collect::<Vec<_>>(), wanted.refresh_exclude_older)
+    let Differences { missing, obsolete } = if point.is_none() && !wanted.volume_only {
+        let theirs = call.view.snapshots_of_any(source.id);
+        differences(theirs, call.view.snapshots_of_any(target.id), wanted.refresh_exclude_older)
+    } else {
+        Differences::default()
     };
+    let mut snapshots = copied(&call.view, &source, target.id);
+    snapshots.retain(|(id, _)| missing.contains(id));
     let (copy, snapshots) = plan(source.id, point, snapshots);
-    let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots };
-    let job = edit::begin_work(&call, &target, begin).await?;
-    let operation = call.start(copying(&call), |call, handle| async move {
+    let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots, obsolete };
+    let job = super::refresh::begin(&call, &target, &source.config, begin).await?;
+    call.start(copying(&call), |call, handle| async move {
         handle.progress("refresh_progress", format!("Refreshing {}", target.name));
         let ended = wait::job::ended(&call.tasks, target.id, job);
         wait::following(&call.tasks, (&handle, "refresh_progress"), target.id, ended).await?;
         call.happened("storage-volume-updated", url(&target), Some(&target.project));
         Ok(Map::new())
-    });
-    outcome::warned(operation, renamed)
-}
-
-/// Keeps only the snapshots missing from the target. One whose name is taken there by a snapshot with a different
-/// timestamp is renamed; returns a warning for each. A snapshot's timestamp is the same in every copy.
-pub(crate) fn missing(
-    snapshots: &mut Vec<(SnapshotId, Snapshot<VolumeSpec>)>,
-    held: &[&Snapshot<VolumeSpec>],
-    exclude_older: bool,
-) -> Vec<String> {
-    let times: BTreeSet<Timestamp> = held.iter().map(|snapshot| snapshot.created_at).collect();
-    let newest = times.last().copied().filter(|_| exclude_older);
-    snapshots.retain(|(_, snapshot)| {
-        !times.contains(&snapshot.created_at) && newest.is_none_or(|newest| snapshot.created_at > newest)
-    });
-    let mut taken: BTreeSet<SnapshotName> = held.iter().map(|snapshot| snapshot.name.clone()).collect();
-    let mut renamed = Vec::new();
-    for (_, snapshot) in snapshots {
-        let name = snapshot.name.clone();
-        let numbered = (1..).map_while(|n: u32| SnapshotName::new(format!("{name}-{n}")).ok());
-        let mut names = std::iter::once(name.clone()).chain(numbered);
-        // If there is no space for a number, the cluster refuses the name as already taken.
-        let free = names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.clone());
-        if free != name {
-            renamed.push(format!("snapshot {name} is called {free} here: another one has the same name"));
-            snapshot.name = free.clone();
-        }
-        taken.insert(free);
-    }
-    renamed
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn snapshot(name: &str, at: u64) -> Snapshot<VolumeSpec> {
-        Snapshot {
-            id: SnapshotId(uuid::Uuid::now_v7()),
-            volume: VolumeId(uuid::Uuid::nil()),
-            name: SnapshotName::new(name).unwrap(),
-            spec: VolumeSpec { description: String::new(), config: Default::default() },
-            created_at: Timestamp(at),
-            expires_at: Timestamp::NEVER,
-            stage: Stage::Ready,
-            size: 0,
-        }
-    }
-
-    #[test]
-    fn a_refresh_keeps_all_snapshots_of_both_sides() {
-        let left = |source: &[(&str, u64)], target: &[(&str, u64)], exclude_older| {
-            let source = source.iter().map(|(name, at)| snapshot(name, *at));
-            let mut incoming: Vec<_> = source.map(|snapshot| (snapshot.id, snapshot)).collect();
-            let held: Vec<Snapshot<VolumeSpec>> = target.iter().map(|(name, at)| snapshot(name, *at)).collect();
-            let renamed = missing(&mut incoming, &held.iter().collect::<Vec<_>>(), exclude_older);
-            let names: Vec<String> = incoming.into_iter().map(|(_, snapshot)| snapshot.name.to_string()).collect();
-            (names, renamed.len())
-        };
-        let expected = |names: &[&str], renamed: usize| -> (Vec<String>, usize) {
-            (names.iter().map(ToString::to_string).collect(), renamed)
-        };
-        let source = [("snap0", 1), ("snap1", 3), ("snap2", 5)];
-        assert_eq!(left(&source, &[], false), expected(&["snap0", "snap1", "snap2"], 0));
-        assert_eq!(left(&source, &[("snap0", 1), ("renamed", 3)], false), expected(&["snap2"], 0));
-        assert_eq!(left(&source, &[("snap1", 3)], true), expected(&["snap2"], 0));
-        // Rotation: the source has deleted its old snap0, and has a new one.
-        assert_eq!(left(&[("snap0", 9)], &[("snap0", 1), ("snap0-1", 2)], false), expected(&["snap0-2"], 1));
-    }
+    })
 }

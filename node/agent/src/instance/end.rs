@@ -8,13 +8,27 @@ use basalt_step::user_error::recorded;
 
 use super::plan::{Actual, Desired, HostStep, Message, Step, ran, settled};
 
-/// A guest has shut down or crashed.
+/// A guest has shut down or crashed, or its instance was deleted because of that.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct End {
     pub project: ProjectName,
     pub name: InstanceName,
-    /// Why it has crashed; `None` if it has shut down.
-    pub crash: Option<String>,
+    pub kind: EndKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EndKind {
+    Shutdown,
+    /// With the reason.
+    Crash(String),
+    /// The instance is ephemeral, and has stopped.
+    Deletion,
+}
+
+/// Returns the deletion of an ephemeral instance, if `steps` have requested it.
+pub(super) fn deletion(instance: &Instance, steps: &[Step]) -> Option<End> {
+    let deletes = steps.iter().any(|step| matches!(step, Step::Notify(Message::DeleteEphemeral)));
+    deletes.then(|| End { project: instance.project.clone(), name: instance.name.clone(), kind: EndKind::Deletion })
 }
 
 /// Returns the end of a guest, if that is what `steps` react to. One that has ended with its host does not count.
@@ -35,6 +49,9 @@ pub(super) fn of(
     steps.iter().any(reacts).then(|| End {
         project: instance.project.clone(),
         name: instance.name.clone(),
-        crash: guest.failure.as_ref().map(|why| recorded(view, instance.id, me, why)),
+        kind: match &guest.failure {
+            Some(why) => EndKind::Crash(recorded(view, instance.id, me, why)),
+            None => EndKind::Shutdown,
+        },
     })
 }

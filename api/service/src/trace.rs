@@ -1,0 +1,45 @@
+//! What a request does to other objects than the one at its path. The audit log records it under each of them.
+
+use basalt_model::instance::Instance;
+use basalt_model::volume::CustomVolume;
+use basalt_model::{ProjectName, Timestamp};
+use basalt_port::clock;
+use basalt_types::backup_file::Index;
+
+use crate::call::Call;
+use crate::event::Trace;
+use crate::volume_resource;
+
+impl Call {
+    /// Records an action, such as `copied`, on the object at `path`.
+    pub(crate) fn trace(&self, action: &'static str, path: String, project: &ProjectName) {
+        let created_at = self.view.projects.get(project).map(|project| project.created_at).unwrap_or_default();
+        self.tasks.events.trace(Trace {
+            who: self.who.clone(),
+            action,
+            object: path,
+            project: project.to_string(),
+            project_created_at: clock::text(created_at),
+        });
+    }
+
+    pub(crate) fn trace_instance(&self, action: &'static str, instance: &Instance) {
+        self.trace(action, format!("/1.0/instances/{}", instance.name), &instance.project);
+    }
+
+    pub(crate) fn trace_volume(&self, action: &'static str, volume: &CustomVolume) {
+        self.trace(action, volume_resource::url(volume), &volume.project);
+    }
+
+    /// Records an action on a backup under the instance or the volume that was saved, which may be gone.
+    pub fn trace_backup(&self, action: &'static str, index: &Index) {
+        let object = match index.config.container {
+            Some(_) => format!("/1.0/instances/{}", index.name),
+            None => format!("/1.0/storage-pools/{}/volumes/custom/{}", index.pool, index.name),
+        };
+        // The present project of that name may have another tenant.
+        let project_created_at = index.project_created_at.clone().unwrap_or_else(|| clock::text(Timestamp::default()));
+        let project = index.project().to_owned();
+        self.tasks.events.trace(Trace { who: self.who.clone(), action, object, project, project_created_at });
+    }
+}
