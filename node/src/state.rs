@@ -11,6 +11,7 @@
 //!
 //! **Failure.** Each of the three can be repeated after a crash.
 
+mod credentials;
 mod file;
 mod forget;
 
@@ -83,11 +84,11 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
          to it. If they have lost their state, stop basaltd on them and retry",
         running.join(", ")
     );
-    let reported = format!(
+    let mut reported = format!(
         "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
          recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
-         volume(s) at that time.\nAll other changes since the backup are reverted. Newer images are removed from \
-         the `images` directory when basaltd starts: copy it first if you need them.{}",
+         volume(s) at that time.\nAll other changes since the backup are reverted. Members keep the files of newer \
+         images in `images/forgotten`.{}",
         member(&replica)?.name,
         position(&replica),
         replica.state.instances.len(),
@@ -95,6 +96,8 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
         others(&replica),
     );
     forget::outdated(&mut replica.state);
+    let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
+    reported.push_str(&credentials::advice(&disabled));
     StorageHost::name_again(state_dir, &storage)?;
     replica.restore(options)?;
     Ok(reported)

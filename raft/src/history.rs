@@ -25,7 +25,7 @@ const DISTANCE: u64 = 1_000_000;
 /// earlier recoveries, which an old backup does not record.
 pub(crate) fn leap(from: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or_default().max(from + 10 * DISTANCE)
+    u64::try_from(now.as_micros()).unwrap_or_default().max(from + Version::LEAP)
 }
 
 /// Whether an entry is from before a recovery that this member has `applied`.

@@ -3,12 +3,13 @@
 //! member that hangs blocks only that task.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use basalt_migration::standby;
-use basalt_model::StateView;
 use basalt_model::pool::Pool;
+use basalt_model::{PoolName, StateView};
 use basalt_net::TableChanges;
+use basalt_net::confinement::Check;
 use basalt_runtime::{OnExit, host_info};
 use basalt_transfer::volume;
 use tokio::sync::{Notify, oneshot, watch};
@@ -23,6 +24,10 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
 const FOLLOW_PAUSE_EACH: Duration = Duration::from_micros(400);
 /// How long an instance waits for a pool that was just defined.
 const NEW_POOL: Duration = Duration::from_secs(10);
+/// Pause between two checks of a shared pool during an outage.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+/// A shared pool that takes so long to fail does not respond. One that fails faster has a fault that somebody has to fix.
+const STALLED_CHECK: Duration = Duration::from_secs(5);
 /// How long a pass over all pools waits for a pool that hangs.
 const SLOW_POOL: Duration = Duration::from_secs(20);
 /// Same limit for the first pass after the host has booted: guests start in their configured order only from open
@@ -63,6 +68,10 @@ impl BackgroundTasks {
         self.networks.notify_one();
     }
 
+    pub(super) fn repeat_networks_pass(&self) {
+        self.networks.notify_one();
+    }
+
     /// Wakes the task that keeps the bridges' leases, names and tunnels current.
     pub(super) fn state_changed(&self) {
         self.guests.notify_one();
@@ -71,6 +80,12 @@ impl BackgroundTasks {
     /// Wakes the task for unused images, after images were removed from the replicated state.
     pub(super) fn images_changed(&self) {
         self.images.notify_one();
+    }
+
+    /// Waits until this host has tried to open all pools of an instance.
+    pub(super) async fn pools_are_known(&self, ctx: &Context, id: basalt_model::InstanceId) {
+        let mut looked = self.looked.subscribe();
+        while unknown_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && looked.changed().await.is_ok() {}
     }
 
     /// Waits until the pool's state on this host is known, at most `NEW_POOL`: an instance may have arrived with its
@@ -82,6 +97,20 @@ impl BackgroundTasks {
             tracing::debug!(pool = %pool.name, "the storage pool is slow to open; continuing without it");
         }
     }
+}
+
+/// Returns a shared pool of an instance that this host has not tried to open yet.
+pub(super) fn unknown_shared_pool<'a>(
+    ctx: &Context,
+    view: &'a StateView,
+    id: basalt_model::InstanceId,
+) -> Option<&'a Pool> {
+    let mut unknown = view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.knows(pool));
+    let instance = view.instances.get(&id)?;
+    unknown.find(|pool| {
+        view.pool_of(id.into()).is_some_and(|root| root == pool.name)
+            || view.volumes_of(instance).iter().any(|volume| volume.pool == pool.name)
+    })
 }
 
 /// Returns how long the agent's first pass over the pools may take.
@@ -111,7 +140,10 @@ pub(super) fn start(agent: &Arc<Agent>) {
     if agent.ctx.host_network {
         agent.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
         repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
-            agent.ctx.networks.follow(&agent.ctx).await;
+            if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
+                agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
+                agent.ctx.networks.follow(&agent.ctx).await;
+            }
             let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
             let pause = tokio::time::sleep(FOLLOW_PAUSE + FOLLOW_PAUSE_EACH * count);
             tokio::select! {
@@ -142,12 +174,29 @@ async fn watch_firewall(agent: Arc<Agent>) {
 }
 
 impl Agent {
-    /// Checks each storage pool in its own task, and waits at most `time_limit` for all of them. A check that hangs
+    /// Checks each storage pool in its own task, and waits at most `time_limit` for the local ones. A check that hangs
     /// continues in its task; the pools are checked again when it ends.
     pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
         let looks = self.ctx.pools.concerned(view).into_iter().filter_map(|name| {
             let try_lock_pool = self.ctx.pools.try_lock_pool(&name)?;
-            let (agent, view) = (Arc::clone(self), view.clone());
+            let agent = Arc::clone(self);
+            let view = view.clone();
+            if view.is_shared_pool(&name) {
+                self.ctx.supervisor.spawn("shared storage pool", OnExit::Log, async move {
+                    let checked = agent.check_shared_pool(&name).await;
+                    drop(try_lock_pool);
+                    // A pass skips the pool while it is locked.
+                    let definition = |view: &StateView| {
+                        view.pools.get(&name).map(|pool| Pool { status: Default::default(), ..pool.clone() })
+                    };
+                    let now = agent.ctx.cluster.view();
+                    let is_replaced = agent.ctx.pools.replaced(&now, agent.ctx.me) && now.version != checked.version;
+                    if definition(&now) != definition(&checked) || is_replaced {
+                        agent.background.pools.notify_one();
+                    }
+                });
+                return None;
+            }
             let (done, ended) = oneshot::channel();
             self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
                 let ctx = &agent.ctx;
@@ -165,6 +214,26 @@ impl Agent {
         let all = futures_util::future::join_all(looks);
         if tokio::time::timeout(time_limit, all).await.is_err() {
             tracing::warn!("a storage pool is not responding; continuing with the others");
+        }
+    }
+
+    /// Checks a shared pool, again and again during an outage: requests are refused until its end is reported. Returns the
+    /// state that the last check was based on.
+    async fn check_shared_pool(&self, name: &PoolName) -> StateView {
+        let ctx = &self.ctx;
+        loop {
+            let view = ctx.cluster.view();
+            let begun = Instant::now();
+            ctx.pools.look(&ctx.cluster, ctx.me, &view, name).await;
+            self.background.looked.send_replace(());
+            let is_stalled = begun.elapsed() > STALLED_CHECK && ctx.pools.get(name).is_err();
+            if !is_stalled && !ctx.pools.is_unresponsive(&ctx.cluster.view(), ctx.me, name) {
+                return view;
+            }
+            tokio::select! {
+                () = ctx.supervisor.shutdown().cancelled() => return view,
+                () = tokio::time::sleep(OUTAGE_PAUSE) => {}
+            }
         }
     }
 }

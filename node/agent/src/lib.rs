@@ -47,6 +47,7 @@ use basalt_migration::vm_transport::VmTransport;
 use basalt_model::network::Network;
 use basalt_model::pool::Pool;
 use basalt_model::{Cluster, InstanceId, NodeId, StateView, Version};
+use basalt_net::confinement::Check;
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::clock::Clock;
@@ -122,7 +123,7 @@ impl Agent {
     /// Creates an agent that does nothing until [`Agent::run`].
     pub fn new(ctx: Context) -> Arc<Self> {
         let at_once = (ctx.cpus as usize * 4).clamp(4, 32);
-        Arc::new(Agent {
+        let agent = Arc::new(Agent {
             migration: migration::context(&ctx),
             meter: network::traffic::Meter::open(ctx.boot.file.with_file_name("traffic.json")),
             ctx,
@@ -137,13 +138,16 @@ impl Agent {
             working: Semaphore::new(at_once),
             making: Semaphore::new(at_once),
             background: background::BackgroundTasks::new(),
-        })
+        });
+        let freezer: Arc<dyn basalt_transfer::volume::Freezer> = agent.clone();
+        agent.ctx.volume_sender.freezer.get_or_init(|| Arc::downgrade(&freezer));
+        agent
     }
 
     /// Starts the task that passes this member's lease on to the guard process. [`Agent::run`] depends on it. On its own,
     /// it only keeps the guard from killing running guests while the lease is renewed.
     pub fn follow_lease(self: &Arc<Self>) {
-        self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
+        self.ctx.supervisor.spawn(instance::shutdown::LEASE_TASK, OnExit::Fatal, fencing::run(self.for_migration()));
     }
 
     /// Runs until shutdown.
@@ -162,7 +166,7 @@ impl Agent {
         let Some(mut view) = self.catch_up().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;
         vm::resume_all(&self.migration, &view).await;
-        // Guests need open pools and existing networks to start.
+        // Guests need open pools and existing networks to start. Those on shared pools wait for them on their own.
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = self.pools_pass(&view, background::first_time_limit()) => {}
@@ -255,7 +259,17 @@ impl Agent {
     async fn networks_pass(&self, view: &StateView) {
         let mut errors = BTreeMap::new();
         if self.ctx.host_network {
+            if self.ctx.networks.unknown_guests.check(&self.ctx).await.is_err() {
+                // A recovery creates the networks of these guests first, and must not wait for them.
+                self.ctx.networks.applied.networks_passed(view.version, errors);
+                tokio::time::sleep(network::unknown_guests::CHECK_INTERVAL).await;
+                self.background.repeat_networks_pass();
+                return;
+            }
+            // First, so that a reloaded host firewall does not get its NAT back before its filters.
+            self.ctx.networks.confine_all(&self.ctx, Check::Everything).await;
             errors = self.ctx.networks.pass(&self.ctx, view).await;
+            self.ctx.networks.confine_all(&self.ctx, Check::Changes).await;
             if let Some(overlay) = &self.ctx.overlay {
                 overlay.pass(&self.ctx, view).await;
             }
@@ -284,6 +298,7 @@ impl Agent {
         for id in ids {
             self.wake(id);
         }
+        basalt_migration::failover::preserve::resume(&self.migration, &found.volumes).await;
         self.volumes_pass(found.volumes);
         self.ctx.metrics.passes.inc();
         self.ctx.metrics.pass_seconds.observe(started.elapsed().as_secs_f64());

@@ -7,8 +7,9 @@ use async_trait::async_trait;
 use basalt_driver::GuestSpec;
 use basalt_model::instance::Instance;
 use basalt_model::pool::Pool;
-use basalt_model::{InstanceId, StateView};
+use basalt_model::{InstanceId, StateView, VolumeId};
 use basalt_step::StepError;
+use basalt_storage::Draft;
 use basalt_transfer::volume;
 use tokio::sync::SemaphorePermit;
 
@@ -61,6 +62,13 @@ impl Agent {
 }
 
 #[async_trait]
+impl volume::Freezer for Agent {
+    async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError> {
+        basalt_migration::pause::catch_up(self, volume, draft).await
+    }
+}
+
+#[async_trait]
 impl basalt_migration::Agent for Agent {
     fn migration(&self) -> &basalt_migration::Context {
         &self.migration
@@ -86,7 +94,10 @@ impl basalt_migration::Agent for Agent {
         let ctx = &self.ctx;
         let wanted = desired(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
         if ctx.host_network {
+            ctx.networks.unknown_guests.check(ctx).await?;
             ctx.networks.ready_for(ctx, view, instance).await?;
+            ctx.networks.admit(ctx, view, instance).await?;
+            ctx.networks.hold(view, instance).await?;
         }
         let spec = spec::build(&self, view, instance, &wanted, Purpose::Start).await?;
         ctx.drivers.prepare(&spec).await?;

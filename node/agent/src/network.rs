@@ -7,4 +7,5 @@ mod filter;
 pub mod ovn;
 mod proxies;
 pub mod traffic;
+pub(crate) mod unknown_guests;
 pub mod zones;

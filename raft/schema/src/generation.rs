@@ -49,6 +49,16 @@ pub enum Expect {
     Present(Option<Generation>),
 }
 
+impl Version {
+    /// A forced recovery of the state skips at least this many versions.
+    pub const LEAP: u64 = 10_000_000;
+
+    /// Whether the state may have been recovered by force since it had the version `earlier`.
+    pub fn has_leapt_since(self, earlier: Version) -> bool {
+        self.0.saturating_sub(earlier.0) >= Self::LEAP
+    }
+}
+
 /// Microseconds since 1970-01-01 UTC, chosen by the proposer of a command. Zero means "never".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]

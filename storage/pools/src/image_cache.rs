@@ -18,7 +18,7 @@ use basalt_storage::image::{ImageFiles, ImageStore};
 use basalt_storage::{Origin, Progress, Store};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::Pools;
+use crate::{Pools, forgotten_images};
 
 /// Transport for image files of other members.
 #[async_trait]
@@ -211,9 +211,26 @@ impl ImageCache {
         }
     }
 
+    /// Sets the files aside of all images that the state does not know.
+    async fn keep_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
+        let mut unknown = self.store.list().await.map_err(|error| error.to_string())?;
+        // In this order: an image enters the replicated state before its protection ends.
+        unknown.retain(|fingerprint| !self.pending().contains_key(fingerprint));
+        let fresh = cluster.linearizable().await.map_err(|error| error.to_string())?;
+        let known = fresh.fingerprints();
+        unknown.retain(|fingerprint| !known.contains(fingerprint));
+        forgotten_images::keep(self.store.directory(), &unknown, fresh.version).await.map_err(|error| error.to_string())
+    }
+
     /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or
     /// unpacked are left for the next sweep.
     pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
+        if forgotten_images::follows_recovery(self.store.directory(), view.version).await
+            && let Err(error) = self.keep_forgotten(cluster).await
+        {
+            tracing::warn!(error, "cannot keep the images that a recovered state lacks; removing none yet");
+            return;
+        }
         let mut here: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
         for (_, store) in pools.open() {
             here.extend(store.images.list().await.unwrap_or_default());

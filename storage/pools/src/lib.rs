@@ -9,6 +9,7 @@
 //!
 //! **Failure.** A pool that cannot be opened does not affect the others, and the next pass tries again.
 
+mod forgotten_images;
 pub mod grow;
 mod growth;
 pub mod health;
@@ -190,6 +191,12 @@ impl Pools {
     /// Whether this host has tried to open the pool with its current definition.
     pub fn knows(&self, pool: &Pool) -> bool {
         self.slots().get(&pool.name).is_some_and(|slot| is_same(slot.definition(), pool))
+    }
+
+    /// Whether the pool was opened here, but has failed to say how much space it has.
+    pub fn is_unresponsive(&self, view: &StateView, me: NodeId, name: &PoolName) -> bool {
+        let status = view.pools.get(name).and_then(|pool| pool.status.get(&me));
+        matches!(status, Some(PoolStatus::Failed { .. })) && self.get(name).is_ok()
     }
 
     /// Returns the names of all pools that are defined or still open here.

@@ -127,7 +127,8 @@ impl ImageStore {
         Ok(names.into_iter().filter_map(|name| Fingerprint::new(name).ok()).collect())
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    /// The directory of the archives.
+    pub fn directory(&self) -> &Path {
         &self.inner.dir
     }
 

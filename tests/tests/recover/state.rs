@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, host, require, wait};
+use basalt_tests::{facility, host, migration, require, wait};
 use serde_json::json;
 
 use super::{POOLS, TIMEOUT, create, empty, recorded};
@@ -72,6 +72,27 @@ fn one_of_three_voters_goes_on() {
 }
 
 #[test]
+fn a_recovery_waits_for_a_member_that_may_have_newer_copies() {
+    require!(facility::testbed());
+    let bed = Testbed::cluster(&Options::fake(2)).unwrap();
+    let node = &bed.nodes[0];
+    create(node, &format!("target={}", node.name), &json!({"name": "web", "source": {"type": "none"}}));
+    recorded(node, 1, &["web"]);
+    let file = bed.dir().join("backup");
+    basaltd(node, &["--save-state", file.to_str().unwrap()]).unwrap();
+    bed.nodes.iter().for_each(Node::kill);
+    empty(node, POOLS);
+    basaltd(node, &["--restore-state", file.to_str().unwrap()]).unwrap();
+    start(node);
+    add_profile(node, "later");
+    let refusal =
+        wait::until("the instance is found", TIMEOUT, || Ok(node.basalt(&["recover", "--yes"]).err())).unwrap();
+    assert!(refusal.to_string().contains("may have newer copies"), "{refusal}");
+    node.basalt(&["recover", "--yes", "--partial"]).unwrap();
+    assert_eq!(node.api().get("/1.0/instances").unwrap(), json!(["/1.0/instances/web"]));
+}
+
+#[test]
 fn a_backup_is_older_than_the_pools() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
@@ -111,6 +132,64 @@ fn a_backup_is_older_than_the_pools() {
     assert_eq!(api.get("/1.0/instances").unwrap(), json!(["/1.0/instances/old", "/1.0/instances/young"]));
     assert_eq!(api.get("/1.0/instances/old/snapshots").unwrap(), json!(["/1.0/instances/old/snapshots/monday"]));
     api.act("young", "start", false).unwrap();
+}
+
+/// Returns the firewall's rules, without counters.
+fn ruleset(node: &Node) -> String {
+    let listed = node.inside(Path::new("nft")).args(["--stateless", "list", "ruleset"]).output().unwrap();
+    String::from_utf8(listed.stdout).unwrap()
+}
+
+#[test]
+fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
+    require!(facility::containers());
+    let bed = Testbed::cluster(&Options::real(1)).unwrap();
+    let node = &bed.nodes[0];
+    let run = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>());
+    let client = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
+    let pem = bed.dir().join("client.pem");
+    std::fs::write(&pem, client.cert.pem() + &client.signing_key.serialize_pem()).unwrap();
+    node.api().run("POST", "/1.0/certificates", &json!({"name": "ci", "certificate": client.cert.pem()})).unwrap();
+    let is_trusted = || {
+        let mut curl = node.inside(Path::new("curl"));
+        curl.args(["--silent", "--fail", "--insecure", "--noproxy", "*", "--cert"]).arg(&pem);
+        curl.arg(format!("{}/1.0/profiles", node.url())).output().unwrap().status.success()
+    };
+    assert!(is_trusted());
+    let file = bed.dir().join("backup");
+    basaltd(node, &["--save-state", file.to_str().unwrap()]).unwrap();
+
+    migration::import_busybox(&bed).unwrap();
+    let image = node.api().get("/1.0/images?recursion=1").unwrap()[0]["fingerprint"].as_str().unwrap().to_owned();
+    let mac = "00:16:3e:12:34:56";
+    let nic = format!("--device eth0,security.mac_filtering=true --device eth0,hwaddr={mac}");
+    run(&format!("launch {image} web {nic} --config environment.PASSWORD=hunter2")).unwrap();
+    recorded(node, 1, &["hunter2"]);
+    let mut search = node.inside(Path::new("find"));
+    search.arg(node.dir.join("lxc")).args(["-name", "config", "-printf", "%m"]);
+    assert_eq!(search.output().unwrap().stdout, b"600", "the container's configuration has its environment");
+    let before = ruleset(node);
+    assert!(before.contains(mac), "{before}");
+
+    node.kill();
+    for name in ["raft", "identity"] {
+        std::fs::remove_dir_all(node.dir.join(name)).unwrap();
+    }
+    let advice = basaltd(node, &["--restore-state", file.to_str().unwrap()]).unwrap();
+    start(node);
+    let is_kept = || Ok(node.dir.join("images/forgotten").join(&image).exists());
+    wait::until_true("the image is set aside", TIMEOUT, is_kept).unwrap();
+    add_profile(node, "later");
+    assert_eq!(ruleset(node), before);
+    assert!(!is_trusted());
+    let confirmation = advice.lines().find_map(|line| line.strip_prefix("  basalt ")?.strip_suffix("  # \"ci\""));
+    run(confirmation.unwrap()).unwrap();
+    assert!(is_trusted());
+
+    run("recover --yes").unwrap();
+    assert!(ruleset(node).contains(mac));
+    run("config device unset web eth0 security.mac_filtering").unwrap();
+    wait::until_true("the filters follow the state again", TIMEOUT, || Ok(!ruleset(node).contains(mac))).unwrap();
 }
 
 /// Kills `basaltd` with these options before each of its changes to the disk, each time on the state that the node has now.

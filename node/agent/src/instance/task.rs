@@ -51,7 +51,8 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if agent.pending_starts.contains(id) {
         return Pass::Done;
     }
-    if let Some(pool) = pool(&ctx.cluster.view(), id, ctx.me) {
+    let view = ctx.cluster.view();
+    if let Some(pool) = crate::background::unknown_shared_pool(ctx, &view, id).or_else(|| pool(&view, id, ctx.me)) {
         agent.background.pool_is_open(ctx, pool).await;
     }
     let view = ctx.cluster.view();
@@ -144,6 +145,12 @@ async fn work(
         // Sending fails only if there is no subscriber.
         let _ = agent.ends.send(end);
     }
+    if outcome.is_ok()
+        && let Some(deletion) = view.instances.get(&id).and_then(|instance| end::deletion(instance, steps))
+        && ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != wanted.run)
+    {
+        let _ = agent.ends.send(deletion);
+    }
     match outcome {
         Ok(()) => Pass::Again,
         Err(execute::Stopped::Unchanged) => free_space(agent, (wanted, actual), steps, Pass::Done).await,
@@ -232,6 +239,14 @@ async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, 
 /// Repairs the host's networking for an instance. A `guest` that runs without its proxies in the firewall is missing
 /// part of its configuration: the step that completes it also reports whether that is possible.
 async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
+    if ctx.networks.unknown_guests.check(ctx).await.is_err() {
+        return;
+    }
+    if let Err(why) = ctx.networks.admit(ctx, view, instance).await
+        && instance.runs()
+    {
+        tracing::warn!(instance = %instance.id, why, "the guest cannot use its networks as configured");
+    }
     let held = ctx.networks.hold(view, instance).await;
     if let Err(why) = held.and(ctx.networks.guard(ctx, view, instance).await) {
         tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");

@@ -9,6 +9,7 @@ use basalt_migration::failover::fencing;
 use basalt_migration::pause::{LockedVolumes, while_paused};
 use basalt_model::device::Root;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
+use basalt_model::pool::PoolKind;
 use basalt_model::snapshot_group::GroupVolume;
 use basalt_model::volume::{Content, Job, Volume};
 use basalt_model::{Cluster, Generation, InstanceId, PoolName, SnapshotId, StateView};
@@ -136,7 +137,8 @@ async fn can_go_on(
     }
 }
 
-/// Takes a snapshot. A virtual machine is paused meanwhile, and so is a container if its storage volumes are included.
+/// Takes a snapshot. A virtual machine is paused meanwhile, and so is a container if its storage volumes are included, or
+/// its files are copied one by one.
 async fn take_snapshot(
     agent: &Arc<Agent>,
     view: &StateView,
@@ -145,7 +147,9 @@ async fn take_snapshot(
 ) -> Result<(), StepError> {
     let (ctx, migration) = (&agent.ctx, agent.for_migration());
     let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
-    if !group.is_empty() {
+    let is_copied = instance.spec.kind == Kind::Container
+        && Volume::root(view, instance).pool().is_some_and(|pool| pool.kind == PoolKind::Dir);
+    if !group.is_empty() || is_copied {
         group.push((instance.id.into(), snapshot));
         let take = LockedVolumes::lock(&agent.migration, view, &group).await?.take(&migration);
         return match instance.spec.kind {
@@ -195,7 +199,7 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
     let driver = driver(ctx, instance)?;
     // If it has ended since, the next plan says what follows.
     let Some(found) = running(&**driver, wanted.id).await? else { return Ok(()) };
-    let late = late_disk(agent, view, instance).await;
+    let mut late = late_disk(agent, view, instance).await;
     let mut spec = spec::build(agent, view, instance, wanted, Purpose::Change(&found)).await?;
     if late.is_some() {
         // It does not follow its configuration yet.
@@ -211,7 +215,20 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
     }
     grow(ctx, view, instance).await?;
     if !has_size(instance, wanted, Some(&found)) {
-        resize(ctx, view, instance).await?;
+        let size = layout::root(view, instance)?.size;
+        let waits = match agent.root_sizes.settle(instance, size, resize(ctx, view, instance).await) {
+            Ok(()) => None,
+            Err(StepError::Refused(_)) if view.is_shared_volume(instance.id) => {
+                Some("size: a container on shared storage gets a larger root disk at its next start".into())
+            }
+            Err(why) if why.passes() => Some(why),
+            Err(why) => return Err(why),
+        };
+        if waits.is_some() {
+            // The rest of the configuration does not wait for the size.
+            spec.generation = Generation::default();
+            late = waits;
+        }
     }
     let prepared = ctx.drivers.prepare(&spec).await;
     // Only now: until then, a process of a proxy may have listened at a port that the firewall takes over. Also if
@@ -236,6 +253,7 @@ async fn late_disk(agent: &Agent, view: &StateView, instance: &Instance) -> Opti
 /// Makes sure that the networks of an instance are there, and know it.
 async fn connect(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     if ctx.host_network {
+        ctx.networks.unknown_guests.check(ctx).await?;
         ctx.networks.ready_for(ctx, view, instance).await?;
     }
     if let Some(overlay) = &ctx.overlay {
@@ -356,14 +374,17 @@ async fn grow(ctx: &Context, view: &StateView, instance: &Instance) -> Result<()
 
 /// Applies the rules of the instance's interfaces, from the latest view: MAC addresses may just have been drawn.
 async fn rule(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+    ctx.networks.unknown_guests.check(ctx).await?;
     let now = ctx.cluster.view();
     let Some(instance) = now.instances.get(&id) else { return Ok(()) };
+    ctx.networks.admit(ctx, &now, instance).await?;
     ctx.networks.hold(&now, instance).await?;
     Ok(ctx.networks.guard(ctx, &now, instance).await?)
 }
 
 /// Applies the proxies of an instance that are rules of the host's firewall.
 async fn translate(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+    ctx.networks.unknown_guests.check(ctx).await?;
     let now = ctx.cluster.view();
     let Some(instance) = now.instances.get(&id) else { return Ok(()) };
     ctx.networks.proxies.follow(&now, instance).await

@@ -1,0 +1,74 @@
+//! Guests that run here although the cluster does not know them: its state was lost or restored, and they wait for
+//! `basalt recover`.
+//!
+//! Bridges and firewall tables are built from the state, so any update would remove the filters of these guests. The
+//! host's networking stays as it is until they are recovered or have stopped.
+
+use std::time::{Duration, Instant};
+
+use basalt_driver::State;
+use basalt_model::{Epoch, InstanceId, Version};
+use basalt_step::StepError;
+use tokio::sync::Mutex;
+
+use crate::Context;
+
+/// Interval at which the engines are asked whether unknown guests still run.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Remembers the last answer of the engines. Guests become unknown only while no agent runs, or by a recovery.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownGuests(Mutex<Option<Listing>>);
+
+#[derive(Debug)]
+struct Listing {
+    time: Instant,
+    version: Version,
+    /// Whether all engines have answered.
+    is_complete: bool,
+    /// The running guests that have been unknown ever since.
+    guests: Vec<(InstanceId, Epoch)>,
+}
+
+impl Listing {
+    async fn read(ctx: &Context) -> Self {
+        let version = ctx.cluster.view().version;
+        let mut listing = Listing { time: Instant::now(), version, is_complete: true, guests: Vec::new() };
+        for driver in ctx.drivers.all() {
+            let Ok(guests) = driver.list().await else {
+                listing.is_complete = false;
+                continue;
+            };
+            let running = guests.iter().filter(|guest| guest.state != State::Stopped);
+            listing.guests.extend(running.map(|guest| (guest.id, guest.epoch)));
+        }
+        listing
+    }
+
+    fn is_outdated(&self, version: Version) -> bool {
+        let is_settled = self.is_complete && self.guests.is_empty();
+        version.has_leapt_since(self.version) || !is_settled && self.time.elapsed() >= CHECK_INTERVAL
+    }
+}
+
+impl UnknownGuests {
+    /// Refuses a change of the host's networking while unknown guests run.
+    pub(crate) async fn check(&self, ctx: &Context) -> Result<(), StepError> {
+        let mut last = self.0.lock().await;
+        let listing = match last.take() {
+            Some(listing) if !listing.is_outdated(ctx.cluster.view().version) => listing,
+            Some(_) | None => Listing::read(ctx).await,
+        };
+        let guests = &mut last.insert(listing).guests;
+        let view = ctx.cluster.view();
+        guests.retain(|(id, epoch)| !view.instances.contains_key(id) && !view.may_remove((*id).into(), *epoch));
+        if guests.is_empty() {
+            return Ok(());
+        }
+        Err(StepError::Busy(format!(
+            "the member runs {} guest(s) that the cluster does not know, and this would remove their network \
+             filters: run `basalt recover`, or reboot the member",
+            guests.len()
+        )))
+    }
+}

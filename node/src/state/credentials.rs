@@ -1,0 +1,45 @@
+//! Credentials in a restored state. Any of them may have been revoked since the backup, so none works until an
+//! administrator confirms it.
+
+use std::collections::BTreeSet;
+
+use basalt_model::access::{Credential, Identity, IdentityId, Method};
+use basalt_model::{ClusterState, Generation, Timestamp};
+
+/// Disables all identities. Returns those that were enabled, each with its name.
+pub(super) fn disable(state: &mut ClusterState, now: Timestamp) -> Vec<(IdentityId, String)> {
+    for certificate in state.certificates.values() {
+        let id = IdentityId::new(Method::Tls, &certificate.fingerprint);
+        let record = state.access.identities.get(&id).cloned().unwrap_or_else(|| Identity {
+            id: id.clone(),
+            name: String::new(),
+            groups: BTreeSet::new(),
+            disabled: false,
+            created_at: now,
+            generation: Generation(1),
+            credential: Credential::Tls,
+        });
+        state.access.identities.insert(id, Identity { name: certificate.name.clone(), ..record });
+    }
+    let enabled = state.access.identities.values().filter(|identity| !identity.disabled);
+    let enabled: Vec<_> = enabled.map(|identity| (identity.id.clone(), identity.name.clone())).collect();
+    for (id, _) in &enabled {
+        if let Some(identity) = state.access.identities.get_mut(id) {
+            identity.disabled = true;
+        }
+    }
+    enabled
+}
+
+/// Returns the lines that say how to confirm these identities, if there are any.
+pub(super) fn advice(disabled: &[(IdentityId, String)]) -> String {
+    if disabled.is_empty() {
+        return String::new();
+    }
+    let commands = disabled.iter().map(|(id, name)| format!("\n  basalt auth identity enable {id}  # {name:?}"));
+    format!(
+        "\nAll certificates, users and API tokens are disabled, as they may have been revoked since. On this host, \
+         enable those that should still have the rights that they had then:{}",
+        commands.collect::<String>()
+    )
+}
