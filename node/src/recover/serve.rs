@@ -48,7 +48,7 @@ pub struct Recovery {
 pub enum Error {
     #[error("{0}")]
     Invalid(String),
-    #[error("create these first, or recover the rest without them: {}", .0.join(", "))]
+    #[error("provide these first, or recover the rest without them: {}", .0.join(", "))]
     Missing(Vec<String>),
     #[error("{0}")]
     Unavailable(String),
@@ -142,11 +142,23 @@ impl Recovery {
         let state = &view;
         let searches = view.members.values().map(|member| {
             let named = named.get(&member.id).map(Vec::as_slice).unwrap_or_default();
-            async move { (member.id, self.ask(state, member, named).await) }
+            async move { (member, self.ask(state, member, named).await) }
         });
-        let mut finds: BTreeMap<NodeId, Finds> = join_all(searches).await.into_iter().collect();
+        let mut finds = BTreeMap::new();
+        let mut silent_members = Vec::new();
+        for (member, answer) in join_all(searches).await {
+            let found = answer.unwrap_or_else(|why| {
+                silent_members.push(format!("An answer from member {}, which may have newer copies", member.name));
+                let refusal = format!("the pools of member {} could not be searched: {why}", member.name);
+                Finds { refusals: vec![refusal], ..Finds::default() }
+            });
+            finds.insert(member.id, found);
+        }
         let unheld = self.search.add_shared(&view, &mut finds).await;
-        let plan = plan(&self.search.cluster.view(), &finds, wanted.start);
+        let mut plan = plan(&self.search.cluster.view(), &finds, wanted.start);
+        if !plan.volumes.is_empty() {
+            plan.missing.extend(silent_members);
+        }
         // An empty result would suggest that the named pools are empty, and can be formatted.
         let is_unsearched = |node| finds.get(node).is_some_and(|finds: &Finds| !finds.refusals.is_empty());
         if plan.volumes.is_empty() && named.keys().any(is_unsearched) {
@@ -182,9 +194,9 @@ impl Recovery {
         Ok((node, NewPool { name, kind, config }))
     }
 
-    async fn ask(&self, view: &StateView, member: &Member, named: &[NewPool]) -> Finds {
+    async fn ask(&self, view: &StateView, member: &Member, named: &[NewPool]) -> Result<Finds, PortError> {
         if member.id == self.search.cluster.standing().me {
-            return self.search.run(named).await;
+            return Ok(self.search.run(named).await);
         }
         let unavailable = |why: &str| Err(PortError::Unavailable(why.to_owned()));
         let found = if view.online(member.id) {
@@ -192,10 +204,7 @@ impl Recovery {
         } else {
             Ok(unavailable("it is offline"))
         };
-        found.unwrap_or_else(|_| unavailable("it took too long")).unwrap_or_else(|why| Finds {
-            refusals: vec![format!("the pools of member {} could not be searched: {why}", member.name)],
-            ..Finds::default()
-        })
+        found.unwrap_or_else(|_| unavailable("it took too long"))
     }
 
     async fn ask_other(&self, node: NodeId, named: &[NewPool]) -> Result<Finds, PortError> {

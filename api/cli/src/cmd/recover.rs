@@ -57,7 +57,7 @@ pub(crate) async fn recover(context: &Context, args: Recover) -> Result<()> {
         output::note("Nothing was changed: use --yes to recover them.");
         return Ok(());
     } else if !complete {
-        bail!("create what is missing first, or use --partial to recover the rest without it");
+        bail!("provide what is missing first, or use --partial to recover the rest without it");
     }
     client.recover(&wanted).await?;
     context.say("Recovered: see `basalt list --all-projects`")
