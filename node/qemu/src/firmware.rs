@@ -87,7 +87,7 @@ impl Firmware {
     }
 
     /// The guest's own variables, copied at its first start, and again if they must be `new`. The copy keeps the name
-    /// of its source, so that another firmware gets another copy.
+    /// of its source, so that another firmware gets another copy, which starts with the variables that the VM had.
     pub(crate) fn variables_in(&self, state: &Path, new: bool) -> io::Result<PathBuf> {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
         let path = state.join(name);
@@ -95,6 +95,9 @@ impl Firmware {
             let mut variables = std::fs::read(self.variables)?;
             if self.secure {
                 certificates::enroll(&mut variables)?;
+            }
+            if !new && let Some(own) = crate::uefi_variables::adopted(state, &variables, self.secure)? {
+                variables = own;
             }
             basalt_runtime::replace_file(&path, &variables)?;
         }

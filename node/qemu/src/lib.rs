@@ -36,6 +36,7 @@ mod probe;
 mod qmp;
 mod screens;
 mod tpm;
+mod uefi_variables;
 mod virtiofs;
 mod vsock;
 

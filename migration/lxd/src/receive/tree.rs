@@ -7,13 +7,16 @@
 //! A storage volume is only the second directory, as `/volume`.
 
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use basalt_model::instance::{VM_TPM, is_tpm_directory, is_uefi_variables};
 use basalt_port::migration::PayloadKind;
 use basalt_runtime::spawn_blocking;
 use basalt_step::StepError;
 use basalt_storage::Attached;
 use basalt_storage::confined::{NodeKind, Tree};
+use basalt_storage::disk::STATE;
 
 use crate::confined::{Job, Rsync, VOLUME};
 use crate::protocol::header::Features;
@@ -61,6 +64,9 @@ pub(super) async fn receive(
         let why = rsync_failed(&error);
         return Err(if why.contains("No space left") { StepError::NoSpace(why) } else { StepError::Host(why) });
     }
+    if payload_kind == PayloadKind::Vm {
+        in_directory(&volume, keep_firmware_state).await?;
+    }
     if is_instance { in_directory(&volume, keep).await } else { Ok(()) }
 }
 
@@ -93,14 +99,43 @@ fn keep(volume: &Tree) -> io::Result<()> {
     clear(volume)
 }
 
-/// Copies a plain file of a usual size, and leaves out anything else.
+/// Keeps the UEFI variables and the TPM state of a virtual machine.
+fn keep_firmware_state(volume: &Tree) -> io::Result<()> {
+    let beside = volume.subtree(BESIDE)?;
+    let state = Path::new(STATE);
+    for entry in volume.read_dir(BESIDE)?.into_iter().take(MOST) {
+        let path = Path::new(&entry.name);
+        if is_uefi_variables(entry.name.as_bytes()) {
+            make_directory(volume, state)?;
+            copy_as(&beside, path, volume, &state.join(path))?;
+        } else if is_tpm_directory(entry.name.as_bytes()) && beside.stat(path)?.kind == NodeKind::Dir {
+            let tpm = state.join(VM_TPM);
+            make_directory(volume, state)?;
+            make_directory(volume, &tpm)?;
+            for file in beside.read_dir(path)?.into_iter().take(MOST) {
+                copy_as(&beside, &path.join(&file.name), volume, &tpm.join(&file.name))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn make_directory(volume: &Tree, path: &Path) -> io::Result<()> {
+    if volume.exists(path)? { Ok(()) } else { volume.mkdir(path, 0o755) }
+}
+
 fn copy((from, path): (&Tree, &Path), to: &Tree) -> io::Result<()> {
+    copy_as(from, path, to, path)
+}
+
+/// Copies a plain file of a usual size, and leaves out anything else.
+fn copy_as(from: &Tree, path: &Path, to: &Tree, new_path: &Path) -> io::Result<()> {
     if !from.stat(path).is_ok_and(|found| found.kind == NodeKind::File && found.size <= LARGEST) {
         return Ok(());
     }
     let mut content = Vec::new();
     from.open_file(path)?.take(LARGEST).read_to_end(&mut content)?;
-    to.replace(path, &content, 0o644)
+    to.replace(new_path, &content, 0o644)
 }
 
 #[cfg(test)]
@@ -126,6 +161,21 @@ mod tests {
         };
         assert_eq!(names(directory.path()), [METADATA, TEMPLATES]);
         assert_eq!(names(&directory.path().join(TEMPLATES)), ["hosts.tpl"]);
+    }
+
+    #[test]
+    fn a_machine_keeps_its_variables_and_its_tpm() {
+        let directory = tempfile::tempdir().unwrap();
+        let beside = directory.path().join(BESIDE);
+        std::fs::create_dir_all(beside.join("tpm.vtpm")).unwrap();
+        std::fs::write(beside.join("tpm.vtpm/tpm2-00.permall"), "keys").unwrap();
+        std::fs::write(beside.join("OVMF_VARS.4MB.ms.fd"), "boot order").unwrap();
+        symlink("OVMF_VARS.4MB.ms.fd", beside.join("qemu.nvram")).unwrap();
+        keep_firmware_state(&Tree::open(directory.path()).unwrap()).unwrap();
+        let read = |path: &str| std::fs::read_to_string(directory.path().join(STATE).join(path)).ok();
+        assert_eq!(read("tpm/tpm2-00.permall").as_deref(), Some("keys"));
+        assert_eq!(read("OVMF_VARS.4MB.ms.fd").as_deref(), Some("boot order"));
+        assert_eq!(read("qemu.nvram"), None);
     }
 
     #[test]

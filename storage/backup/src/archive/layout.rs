@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use basalt_model::instance::{VM_HARDWARE, VM_TPM};
+use basalt_model::instance::{VM_HARDWARE, VM_TPM, is_tpm_directory, is_uefi_variables};
 use basalt_storage::confined::{MAX_DEPTH, MAX_PATH};
 use basalt_storage::disk::STATE;
 use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
@@ -128,6 +128,10 @@ impl Layout {
     /// Says what to create for a member in the tree of a state.
     pub(super) fn action(&self, state: State, inner: &[&[u8]], member: &Member) -> Result<Action, &'static str> {
         let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
+        // Incus has a link to the file with the variables.
+        if member.kind == MemberKind::Symlink && path.starts_with(STATE) {
+            return Ok(Action::Skip);
+        }
         let depth = path.components().count();
         if depth > MAX_DEPTH + usize::from(member.kind != MemberKind::Dir) {
             return Err("is nested too deeply");
@@ -174,7 +178,8 @@ impl Layout {
             (Subject::Volume, _) => Some(Path::new(ROOTFS).join(inner_path()).components().collect()),
             (Subject::Container | Subject::Vm, []) => None,
             (Subject::Vm, [name]) if *name == VM_HARDWARE.as_bytes() => Some(Path::new(STATE).join(VM_HARDWARE)),
-            (Subject::Vm, [top, rest @ ..]) if is_tpm(top) && !rest.is_empty() => {
+            (Subject::Vm, [name]) if is_uefi_variables(name) => Some(Path::new(STATE).join(OsStr::from_bytes(name))),
+            (Subject::Vm, [top, rest @ ..]) if is_tpm_directory(top) && !rest.is_empty() => {
                 let rest = rest.iter().map(|part| OsStr::from_bytes(part));
                 Some(Path::new(STATE).join(VM_TPM).join(rest.collect::<PathBuf>()))
             }
@@ -186,11 +191,6 @@ impl Layout {
             }
         }
     }
-}
-
-/// Whether a directory holds the VM's TPM state. LXD and Incus append the device name.
-fn is_tpm(directory: &[u8]) -> bool {
-    directory.strip_prefix(VM_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }
 
 fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
@@ -246,5 +246,9 @@ mod tests {
             assert_eq!((vm.path(&[directory]), container.path(&[directory, b"x"])), (None, None));
         }
         assert_eq!(vm.path(&[b"tpms", b"x"]), None);
+        for name in ["OVMF_VARS_4M.ms.fd", "OVMF_VARS.4MB.fd", "qemu.nvram"] {
+            assert_eq!(vm.path(&[name.as_bytes()]), Some(Path::new("state").join(name)));
+            assert_eq!(container.path(&[name.as_bytes()]), None);
+        }
     }
 }

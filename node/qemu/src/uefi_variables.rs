@@ -1,0 +1,110 @@
+//! Carries a VM's UEFI variables over to the file of another firmware build, as after an import from LXD or Incus.
+//!
+//! Builds of OVMF differ in the name and the size of that file, but not in the format of the variables:
+//!
+//! ```text
+//!  firmware volume header | store header: GUID, size, state | variables | 0xff up to the size | spare area
+//! ```
+
+use std::io;
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use basalt_model::instance::is_uefi_variables;
+
+/// Offset of the length of the firmware volume header.
+const HEADER_LENGTH: usize = 0x30;
+const GUID_BYTES: usize = 16;
+const STORE_HEADER_BYTES: usize = 28;
+/// Unused flash memory.
+const ERASED: u8 = 0xff;
+const MAX_FILE_BYTES: u64 = 4 << 20;
+/// The name of the key exchange key, in UTF-16. Secure boot is off without one.
+const KEK: &[u8] = b"K\0E\0K\0\0\0";
+
+/// Returns `template` with the variables of another such file in the directory `state`, if one fits. For `secure` boot,
+/// it must have keys.
+pub(crate) fn adopted(state: &Path, template: &[u8], secure: bool) -> io::Result<Option<Vec<u8>>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(state)? {
+        let entry = entry?;
+        if !is_uefi_variables(entry.file_name().as_bytes()) {
+            continue;
+        }
+        let metadata = entry.metadata()?;
+        if metadata.is_file() && metadata.len() <= MAX_FILE_BYTES {
+            files.push((metadata.modified()?, entry.path()));
+        }
+    }
+    files.sort();
+    for (_, path) in files.into_iter().rev() {
+        let other = std::fs::read(path)?;
+        let has_keys = other.windows(KEK.len()).any(|name| name == KEK);
+        if (has_keys || !secure)
+            && let Some(merged) = with_variables_of(&other, template)
+        {
+            return Ok(Some(merged));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the GUID that identifies the format of a file's variables, and where they are.
+fn store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
+    let start = usize::from(u16::from_le_bytes(*file.get(HEADER_LENGTH..)?.first_chunk()?));
+    let size = u32::from_le_bytes(*file.get(start + GUID_BYTES..)?.first_chunk()?);
+    let variables = start + STORE_HEADER_BYTES..start.checked_add(usize::try_from(size).ok()?)?;
+    file.get(variables.clone())?;
+    Some((&file[start..start + GUID_BYTES], variables))
+}
+
+fn with_variables_of(other: &[u8], template: &[u8]) -> Option<Vec<u8>> {
+    let (other_format, variables) = store(other)?;
+    let (format, place) = store(template)?;
+    let variables = &other[variables];
+    let used = variables.iter().rposition(|byte| *byte != ERASED).map_or(0, |last| last + 1);
+    if other_format != format || used > place.len() {
+        return None;
+    }
+    let mut merged = template.to_vec();
+    let place = &mut merged[place];
+    place.fill(ERASED);
+    place[..used].copy_from_slice(&variables[..used]);
+    Some(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: usize = 0x48;
+
+    fn file(size: u32, variables: &[u8]) -> Vec<u8> {
+        let mut file = vec![ERASED; START + size as usize + 64];
+        file[HEADER_LENGTH..][..2].copy_from_slice(&0x48u16.to_le_bytes());
+        file[START..][..GUID_BYTES].fill(7);
+        file[START + GUID_BYTES..][..4].copy_from_slice(&size.to_le_bytes());
+        file[START + STORE_HEADER_BYTES..][..variables.len()].copy_from_slice(variables);
+        file
+    }
+
+    #[test]
+    fn variables_move_to_a_file_of_another_size() {
+        let state = tempfile::tempdir().unwrap();
+        let template = file(200, b"the keys of the distribution");
+        let adopt = |other: &[u8], secure| {
+            std::fs::write(state.path().join("qemu.nvram"), other).unwrap();
+            adopted(state.path(), &template, secure).unwrap()
+        };
+        for size in [100, 400] {
+            assert_eq!(adopt(&file(size, b"boot order"), false), Some(file(200, b"boot order")));
+        }
+        assert_eq!(adopt(&file(100, KEK), true), Some(file(200, KEK)));
+        assert_eq!(adopt(&file(100, b"boot order"), true), None, "secure boot would be off");
+        assert_eq!(adopt(&file(400, &[1; 300]), false), None, "they do not fit");
+        for damaged in [&b""[..], &file(100, b"x")[..120], &[0; 300]] {
+            assert_eq!(adopt(damaged, false), None);
+        }
+    }
+}
