@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use super::client::PeerClient;
+use super::client::{PeerClient, cause};
 
 /// Time limit for one request.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -108,18 +108,18 @@ impl PeerDirectory {
             let answer = self.peers.send(self.owner, request).await.map_err(|error| self.lost(chain(&error)))?;
             let status = answer.status();
             let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST_ANSWER).await;
-            let body = body.map_err(|error| self.lost(chain(&error)))?;
+            let body = body.map_err(|error| self.lost(cause(&error)))?;
             if status.is_success() { Ok(body) } else { Err(self.failure(status, &body)) }
         };
         tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| self.lost("no answer in time".into()))?
     }
 
     fn place(&self) -> String {
-        format!("backup target {} on member {}", self.backup_target, self.owner)
+        format!("backup target {} on member {}", self.backup_target, self.peers.name(self.owner))
     }
 
     fn lost(&self, why: String) -> Error {
-        Error::Host { place: self.place(), step: "ask the member".into(), source: why.into() }
+        Error::Host { place: self.place(), step: "transfer backup data".into(), source: why.into() }
     }
 
     fn failure(&self, status: StatusCode, text: &[u8]) -> Error {

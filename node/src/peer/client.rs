@@ -75,7 +75,7 @@ impl PeerClient {
         let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
         let name = basalt_raft::pki::node_server_name(node);
         let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT).await;
-        let (sender, driver) = opened.map_err(|e| gone(chain(&e)))?;
+        let (sender, driver) = opened.map_err(|e| gone(cause(&e)))?;
         self.supervisor.spawn("peer connection", OnExit::Log, async move {
             if let Err(error) = driver.with_upgrades().await {
                 tracing::debug!(%error, "connection to another member ended");
@@ -97,9 +97,14 @@ impl PeerClient {
             sender.send_request(request).await
         };
         tokio::select! {
-            answer = exchange => answer.map_err(|e| unreachable(name, &chain(&e))),
+            answer = exchange => answer.map_err(|e| unreachable(name, &cause(&e))),
             () = self.offline(*node) => Err(unreachable(name, "it went offline before it answered")),
         }
+    }
+
+    /// Returns the name of a member, or its number if it was removed.
+    pub(super) fn name(&self, node: NodeId) -> String {
+        self.cluster.view().members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
 
     async fn offline(&self, node: NodeId) {
@@ -158,6 +163,17 @@ pub(super) fn post_json(path: &str, body: &impl Serialize) -> Result<Request<Bod
     let json = serde_json::to_vec(body).map_err(|e| PortError::Internal(e.to_string()))?;
     let request = Request::post(path).header(CONTENT_TYPE, "application/json").body(Body::from(json));
     request.map_err(|e| PortError::Internal(e.to_string()))
+}
+
+/// Says why a connection has failed. The TLS library explains one that was cut off to programmers.
+pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    let is_end = |error: &std::io::Error| error.kind() == std::io::ErrorKind::UnexpectedEof;
+    if causes.any(|error| error.downcast_ref().is_some_and(is_end)) {
+        "it closed the connection, possibly for a restart".into()
+    } else {
+        chain(error)
+    }
 }
 
 fn unreachable(name: &MemberName, why: &str) -> PortError {
