@@ -407,7 +407,7 @@ fn export(node: &Node, dir: &Path) {
         let line = format!("export db {} --instance-only --compression none{option}", dir.join(file).display());
         stderr(node, &line, succeeds)
     };
-    assert!(export("alone.tar", "", true).contains("default/data (--with-volumes includes it)"));
+    export("alone.tar", " --without-volumes", true);
     for file in ["", "nightly.tar"] {
         let text = export(file, " --with-volumes", true);
         assert!(text.contains("default/cache (backup=false)") && !text.contains("default/data"), "{text}");

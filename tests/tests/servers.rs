@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use basalt_tests::compat::{self, Cli, Client, Rows};
@@ -132,9 +133,13 @@ fn instances(pair: &Pair, mode: &str) {
     assert_eq!(read(&pair.there(&format!("containers/{back}/rootfs/{LETTER}"))), "one");
     assert_eq!(read(&pair.there(&format!("containers-snapshots/{back}/s1/rootfs/{LETTER}"))), "three");
     node.basalt(&["delete", "--force", mode]).unwrap();
-    cli.run(&["move", &format!("other:{back}"), &copy, "--mode", mode]);
+    // Hard links would be lost with the original.
+    let refused = cli.output(&["move", &format!("other:{back}"), &copy, "--mode", mode]);
+    assert!(!refused.status.success() && pair.there(&format!("containers/{back}")).exists(), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("basalt move"), "{refused:?}");
+    cli.run(&["copy", &format!("other:{back}"), &copy, "--mode", mode]);
     assert_eq!(ours(node, mode), "one 5");
-    assert!(!pair.there(&format!("containers/{back}")).exists());
+    cli.run(&["delete", &format!("other:{back}")]);
     cli.run(&["move", &copy, &format!("other:{back}"), "--mode", mode]);
     assert_eq!(read(&pair.there(&format!("containers/{back}/rootfs/{LETTER}"))), "one");
 }
@@ -153,7 +158,7 @@ fn refreshed_copies_keep_their_own_disks(pair: &Pair) {
         let refresh = format!("copy other:db basalt:{name} --refresh");
         run(&refresh);
         run(&format!("storage volume create basalt:default {name}"));
-        run(&format!("config device set basalt:{name} data source={name}"));
+        run(&format!("config device add basalt:{name} data disk pool=default source={name} path=/srv"));
         run(&format!("config set other:db user.copy={name}"));
         run(&refresh);
         assert_eq!(run(&format!("config get basalt:{name} user.copy")), name);
@@ -233,11 +238,20 @@ fn with_own(pair: &Pair, own: &Cli, mode: &str) {
     pair.cli.run(&["init", "other:busybox", &source]);
     pair.write(&source, "one");
     pair.snapshot(&source, "s0");
+    let root = pair.there(&format!("containers/own-{mode}/rootfs"));
+    std::fs::hard_link(root.join(LETTER), root.join("root/link")).unwrap();
+    pair.cli.run(&["config", "set", &source, "security.syscalls.intercept.setxattr=true"]);
+    let refused = own.output(&["move", &source, "basalt:"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("intercept.setxattr") && root.exists(), "{refused:?}");
+    pair.cli.run(&["config", "unset", &source, "security.syscalls.intercept.setxattr"]);
     run(&format!("move {source} basalt:"));
     let size = node.basalt(&["config", "device", "get", &format!("own-{mode}"), "root", "size"]).unwrap();
     assert_eq!(size.trim(), "1GiB", "it keeps the size that its profile had");
     assert!(!pair.there(&format!("containers/own-{mode}")).exists());
     assert_eq!(ours(node, &format!("own-{mode}")), "one 5");
+    run(&format!("move basalt:own-{mode} other:"));
+    assert_eq!(root.join(LETTER).metadata().unwrap().nlink(), 2, "the hard link has survived both moves");
+    run(&format!("move {source} basalt:"));
     run(&format!("copy basalt:own-{mode}/s0 {source}"));
     assert_eq!(read(&pair.there(&format!("containers/own-{mode}/rootfs/{LETTER}"))), "one");
     pair.write(&source, "two");

@@ -13,6 +13,7 @@ mod doctor;
 pub(crate) mod exec;
 pub(crate) mod export;
 pub(crate) mod file;
+mod file_transfer;
 mod history;
 pub(crate) mod image;
 pub(crate) mod import;

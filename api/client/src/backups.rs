@@ -115,6 +115,7 @@ impl Client {
     /// Also if the server does not support this.
     pub async fn upload_with_volumes(
         &self,
+        to: Path,
         (instance, volumes): (&ExportedFile, &[ExportedFile]),
         names: (Option<&str>, Option<&str>),
         progress: Progress,
@@ -132,7 +133,7 @@ impl Client {
         for ExportedFile { path, head, rest } in volumes.iter().chain([instance]) {
             body = body.part(path, Some(*head..head + rest))?;
         }
-        let to = Path::of("instances").with("files", &lengths.join(","));
+        let to = to.with("files", &lengths.join(","));
         self.import(to, Payload::Stream(body.finish(progress), OCTETS), names).await
     }
 
@@ -143,7 +144,9 @@ impl Client {
         (name, pool): (Option<&str>, Option<&str>),
     ) -> Result<Operation> {
         let mut call = self.call(Method::POST, to).deadline(TRANSFER);
-        for (header, value) in [("x-incus-name", name), ("x-incus-pool", pool)] {
+        for (header, value) in
+            [("x-incus-name", name), ("x-incus-pool", pool), ("x-lxd-name", name), ("x-lxd-pool", pool)]
+        {
             if let Some(value) = value {
                 call = call.header(HeaderName::from_static(header), name_header(value)?);
             }

@@ -32,6 +32,8 @@ pub struct Export {
     pub index: Index,
     /// The snapshots that the index names.
     pub snapshots: Vec<SnapshotId>,
+    /// The files of an instance's storage volumes that this file encloses, as its index lists them.
+    pub enclosed: Vec<Export>,
 }
 
 /// How far a restored volume may exceed its size. Saved data can be larger than the size that was saved with it: files that
@@ -48,6 +50,11 @@ pub struct Growth {
 pub trait BackupFile: Send {
     /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
     fn index(&self) -> &Index;
+    /// Returns the files of the storage volumes that this one encloses. They can be restored only in this order, and
+    /// before this file.
+    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+        Vec::new()
+    }
     /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
 }

@@ -73,7 +73,7 @@ pub struct Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offered {
     pub name: String,
-    /// To the second for instances. `NEVER` if the server does not say it.
+    /// To the second for instances of other programs. `NEVER` if the server does not say it.
     pub created_at: Timestamp,
 }
 
@@ -82,6 +82,8 @@ pub struct Offered {
 pub trait Incoming: Send {
     /// Returns the snapshots that there are, oldest first.
     fn snapshots(&self) -> &[Offered];
+    /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus has neither.
+    fn keeps_hard_links(&self) -> bool;
     /// Asks for the snapshots of these names. `refresh` says that there is an earlier copy here. Returns their
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;

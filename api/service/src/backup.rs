@@ -6,6 +6,7 @@
 //!  POST …               [`receive`], [`restore`]: a file becomes an instance or a volume on the way in
 //! ```
 
+pub(crate) mod addresses;
 pub(crate) mod index;
 pub mod progress;
 pub(crate) mod restore;
@@ -30,7 +31,7 @@ use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
-use crate::{instance_resource, render, saved_disks, volume_resource, wait};
+use crate::{host_access, instance_resource, render, saved_disks, volume_resource, wait};
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
@@ -154,21 +155,24 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     refuse(wait::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;
     let mut left_out = Vec::new();
+    if body.with_volumes && body.without_volumes {
+        return Err(Error::invalid("without_volumes", "cannot be combined with with_volumes"));
+    }
+    let mut with_volumes = body.with_volumes;
     if let Owner::Instance(instance) = &owner {
-        if body.with_volumes {
+        with_volumes |= !body.without_volumes && !call.view.saved_volumes(instance).is_empty();
+        if with_volumes {
             saved_disks::check_allowed(&call.view, instance, &keys::project::RESTRICTED_BACKUPS)?;
         }
-        left_out = reported(saved_disks::left_out(&call.view, instance, body.with_volumes));
+        // Whoever excludes the volumes knows that they are missing.
+        left_out = reported(saved_disks::left_out(&call.view, instance, true));
     }
     let options = Options {
-        with_volumes: body.with_volumes,
+        with_volumes,
         alone: body.instance_only || body.container_only || body.volume_only,
         optimized: body.optimized_storage && has_streams(&owner, pool),
         // Clients that give no name download the file at once.
-        in_place: body.name.is_empty()
-            && !body.with_volumes
-            && !pool.copies_at_once()
-            && owner.stands_still(&call.view),
+        in_place: body.name.is_empty() && !with_volumes && !pool.copies_at_once() && owner.stands_still(&call.view),
         compression: compression(&call, &owner, &body.compression_algorithm)?,
     };
     left_out.extend(without_memory(&call.view, &owner, options.alone));
@@ -279,23 +283,49 @@ pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
     })
 }
 
-/// Returns a name for the file, and its content. This member owns the volume.
-pub async fn export(mut call: Call, owner: Owner, name: &str) -> Result<(String, Pieces), Error> {
+/// Returns a name for the file, and its content. This member owns the volume. The file of an instance encloses those of
+/// the storage volumes in its backup, unless it is wanted `without_volumes`.
+pub async fn export(
+    mut call: Call,
+    owner: Owner,
+    name: &str,
+    without_volumes: bool,
+) -> Result<(String, Pieces), Error> {
     if find(&call.view, &owner, name).is_err() {
         // It may just have been made through another member.
         call.confirm().await?;
     }
     let backup = find(&call.view, &owner, name)?;
-    let pool = owner.pool(&call.view)?;
-    let (mut index, snapshots) = index::of(&call.view, &owner, &backup, &pool);
-    index.volumes = attached(&call.view, backup.volume, backup.id).ok_or_else(lost_volume)?;
-    if call.view.group_root((backup.volume, backup.id)).is_some() {
-        index.backup_id = backup.name.to_string();
+    let name = backup.name.clone();
+    let mut wanted = planned(&call.view, &owner, backup)?;
+    if !without_volumes {
+        for part in call.view.group_volumes(wanted.backup.volume, wanted.backup.id) {
+            let volume = call.view.volumes.get(&part.volume).ok_or_else(lost_volume)?;
+            host_access::check_volume(&call.who, &call.view, volume)?;
+            let mut backup = call.view.backups.get(&part.key()).ok_or_else(lost_volume)?.clone();
+            // The enclosing file is compressed as a whole.
+            backup.options.compression = Compression::None;
+            backup.options.optimized = false;
+            let enclosed = planned(&call.view, &Owner::Volume(Box::new(volume.clone())), backup)?;
+            wanted.index.enclosed.push(enclosed.index.clone());
+            wanted.enclosed.push(enclosed);
+        }
     }
-    let (name, proposed) = (backup.name.clone(), file_name(&index.name, backup.options.compression));
-    let file = call.ports.backups.export(Export { backup, pool: pool.name, index, snapshots }).await?;
+    let proposed = file_name(&wanted.index.name, wanted.backup.options.compression);
+    let file = call.ports.backups.export(wanted).await?;
     owner.happened(&call, "retrieved", &name);
     Ok((proposed, with_reported_failure(call, owner, name, file)))
+}
+
+/// Describes the file of one backup.
+fn planned(view: &StateView, owner: &Owner, backup: Backup) -> Result<Export, Error> {
+    let pool = owner.pool(view)?;
+    let (mut index, snapshots) = index::of(view, owner, &backup, &pool);
+    index.volumes = attached(view, backup.volume, backup.id).ok_or_else(lost_volume)?;
+    if view.group_root((backup.volume, backup.id)).is_some() {
+        index.backup_id = backup.name.to_string();
+    }
+    Ok(Export { backup, pool: pool.name, index, snapshots, enclosed: Vec::new() })
 }
 
 /// Records a failure midway as a failed operation, before the client sees it. The response can only break off then.

@@ -7,8 +7,8 @@
 //! ```
 //! Members can have volumes of the same name. A request then has to say which it means: `?target=`.
 
-mod config;
-mod copy;
+pub(crate) mod config;
+pub(crate) mod copy;
 pub mod create;
 pub mod edit;
 pub mod find;
@@ -16,7 +16,8 @@ pub mod import;
 mod migrate;
 pub mod notes;
 pub mod owner;
-mod record;
+pub(crate) mod record;
+mod refresh;
 pub mod relocate;
 pub mod snapshot;
 pub mod state;

@@ -27,7 +27,8 @@ pub(super) fn list(call: &HttpCall, owner: &Owner) -> Reply {
 
 /// Sends the file. This member owns the volume.
 pub(super) async fn export(call: HttpCall, owner: Owner, name: &str) -> Reply {
-    let (proposed, file) = service::export(call.into(), owner, name).await?;
+    let without_volumes = call.flag("without-volumes");
+    let (proposed, file) = service::export(call.into(), owner, name, without_volumes).await?;
     let mut answer = reply::raw(BYTES, Body::from_stream(file));
     let value = HeaderValue::from_str(&format!("attachment;filename={proposed}"));
     answer.headers_mut().insert(CONTENT_DISPOSITION, value.map_err(|why| Error::Internal(why.to_string()))?);

@@ -99,6 +99,15 @@ impl BackupFile for File {
         &self.index
     }
 
+    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+        let file = |index: &Index| -> Box<dyn BackupFile> {
+            let states = index.snapshots.iter().fold(String::new(), |text, name| text + name + "\n") + "\n";
+            let rest: Rest = BufReader::new(Box::new(std::io::Cursor::new(states.into_bytes())));
+            Box::new(File { index: index.clone(), rest, cluster: self.cluster.clone(), _decoder: Arc::default() })
+        };
+        self.index.enclosed.iter().map(file).collect()
+    }
+
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, _: Growth) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.index.snapshots.len(), "each needs an id");
         Box::new(Content { id, file: *self })

@@ -308,9 +308,11 @@ async fn a_file_gives_nobody_more_than_a_request_would() {
         upload(client, "/1.0/instances?project=narrow", &[("x-lxd-name", name)], Body::from(file)).await
     };
     let privileged = with(&file, |index| index["config"]["container"]["config"]["security.privileged"] = json!("true"));
-    let refused = import("a", privileged).await;
-    assert!(refused.error(refused.code.as_u16()).contains("privilege"), "{refused:?}");
-    client.done(import("a", file.clone()).await).await;
+    let imported = import("a", privileged).await;
+    assert!(format!("{:?}", imported.headers).contains("left out: security.privileged"), "{imported:?}");
+    client.done(imported).await;
+    let config = client.get("/1.0/instances/a?project=narrow").await.ok()["expanded_config"].clone();
+    assert_eq!(config["security.privileged"], Value::Null);
     let refused = import("b", file.clone()).await;
     assert!(refused.error(refused.code.as_u16()).contains("limits.containers"), "{refused:?}");
 

@@ -153,6 +153,11 @@ impl Incoming for Transfer {
         &self.offered
     }
 
+    fn keeps_hard_links(&self) -> bool {
+        // A snapshot of this name makes the source an Incus server.
+        !self.offered.iter().any(|offered| offered.name == "incus")
+    }
+
     async fn choose(&mut self, names: &[String], _: bool) -> Result<Config, PortError> {
         self.names = names.to_vec();
         self.control.send(json!({"names": names})).await?;

@@ -11,16 +11,16 @@ const INSTANCES: &str = "/1.0/instances";
 const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
 const NAS: &str = "/1.0/backup-targets/nas";
 
-fn mount(volume: &str) -> Value {
+pub(crate) fn mount(volume: &str) -> Value {
     json!({"type": "disk", "pool": "default", "source": volume, "path": format!("/srv/{volume}")})
 }
 
-fn warnings(answer: &Answer) -> String {
+pub(crate) fn warnings(answer: &Answer) -> String {
     let all: Vec<&str> = answer.headers.get_all("warning").iter().map(|value| value.to_str().unwrap()).collect();
     all.join("\n")
 }
 
-async fn with_target(members: u64) -> World {
+pub(crate) async fn with_target(members: u64) -> World {
     let world = World::of(members).await;
     let body = json!({"name": "nas", "driver": "dir", "config": {"path": "/srv/backup"}});
     world.client().post("/1.0/backup-targets", body).await.ok();
@@ -43,14 +43,15 @@ async fn database() -> World {
 }
 
 /// Makes a backup in the target, and returns its URL.
-async fn store(client: &Client, query: &str, of: Value) -> String {
+pub(crate) async fn store(client: &Client, query: &str, of: Value) -> String {
     client.done(client.post(&format!("{NAS}/backups{query}"), of).await).await;
     let all = client.get(&format!("{NAS}/backups")).await.ok();
     all.as_array().unwrap().last().unwrap().as_str().unwrap().to_owned()
 }
 
+/// Returns a backup file without attached volumes.
 async fn export(client: &Client, of: &str) -> Vec<u8> {
-    let name = back_up(client, &format!("{of}/backups"), json!({})).await;
+    let name = back_up(client, &format!("{of}/backups"), json!({"without_volumes": true})).await;
     download(client, &format!("{of}/backups/{name}")).await
 }
 
@@ -86,7 +87,7 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     let client = world.client();
     let stored = store(client, "", json!({"name": "db"})).await;
     client.done(client.post("/1.0/instances/db", json!({"name": "renamed"})).await).await;
-    client.done(client.post(&stored, json!({"instance_only": true})).await).await;
+    client.done(client.post(&stored, json!({"name": "db", "instance_only": true})).await).await;
     assert_eq!(volumes(client, "db").await, [""; 0], "the original still has them");
 
     for name in ["db", "renamed"] {
@@ -97,11 +98,12 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     let answer = client.post(&stored, json!({"instance_only": true})).await;
     let reported = warnings(&answer);
     client.done(answer).await;
+    assert_eq!(volumes(client, "db").await, ["pgdata"]);
+    assert!(reported.contains("default/logs is in use by web") && !reported.contains("pgdata"), "{reported}");
+
+    client.done(client.delete("/1.0/instances/db").await).await;
+    client.done(client.post(&stored, json!({"instance_only": true, "share_disks": true})).await).await;
     assert_eq!(volumes(client, "db").await, ["pgdata", "logs"]);
-    assert!(
-        reported.contains("db shares storage volume default/logs with web") && !reported.contains("pgdata"),
-        "{reported}"
-    );
 }
 
 /// Creates a project that uses the profiles of the default project, with its own volume `pgdata` if it can have one.
@@ -268,17 +270,31 @@ async fn a_restore_gets_its_own_volumes_or_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_copy_says_which_volumes_it_shares() {
+async fn a_copy_gets_copies_of_its_volumes() {
     let world = database().await;
     let client = world.client();
-    for (name, source) in [("second", "db"), ("third", "db/s0")] {
-        let answer = client.post(INSTANCES, json!({"name": name, "source": {"type": "copy", "source": source}})).await;
-        let reported = warnings(&answer);
-        client.done(answer).await;
-        for volume in ["pgdata", "logs"] {
-            assert!(reported.contains(&format!("{name} shares storage volume default/{volume} with db")), "{reported}");
-        }
+    let start = json!({"action": "start"});
+    client.done(client.put("/1.0/instances/db/state", start).await).await;
+    // The stock clients send the devices of the source back.
+    let sent = client.get("/1.0/instances/db").await.ok()["devices"].clone();
+    for (name, source, devices) in [("second", "db", json!({})), ("third", "db/s0", json!({})), ("stock", "db", sent)] {
+        let body = json!({"name": name, "source": {"type": "copy", "source": source}, "devices": devices});
+        client.done(client.post(INSTANCES, body).await).await;
+        assert_eq!(volumes(client, name).await, [format!("{name}-pgdata"), format!("{name}-logs")]);
     }
+    let state = world.state();
+    assert!(state.volumes.values().all(|volume| !volume.config.contains_key("volatile.restores")));
+    assert!(state.volume_snapshots.is_empty(), "the temporary snapshots are gone");
+    assert_eq!(client.get("/1.0/instances/db/snapshots").await.ok().as_array().unwrap().len(), 1);
+
+    let copy = |name: &str, share_disks: bool| json!({"name": name, "source": {"type": "copy", "source": "db", "share_disks": share_disks}});
+    client.done(client.post(INSTANCES, copy("twin", true)).await).await;
+    assert_eq!(volumes(client, "twin").await, ["pgdata", "logs"]);
+    let count = || world.state().volumes.values().filter(|volume| volume.holds_name()).count();
+    let before = count();
+    client.post(INSTANCES, copy("twin", false)).await.error(409);
+    client.fails(client.post(INSTANCES, copy("broken", false)).await).await;
+    assert_eq!(count(), before);
 }
 
 #[tokio::test]
@@ -288,6 +304,11 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     let client = world.client();
     let copy = json!({"name": "trial", "source": {"type": "copy", "source": "db", "refresh": true}});
     client.done(client.post(INSTANCES, copy.clone()).await).await;
+    let jobs = || world.state().volumes.values().map(|volume| volume.job.number).sum::<u64>();
+    let before = jobs();
+    client.done(client.post(INSTANCES, copy.clone()).await).await;
+    assert_eq!(volumes(client, "trial").await, ["trial-pgdata", "trial-logs"]);
+    assert_eq!(jobs(), before + 2, "both are refreshed");
     client.post(VOLUMES, json!({"name": "own"})).await.ok();
     let devices = async || client.get(COPY).await.ok()["devices"].clone();
     let refresh = async || {
@@ -314,7 +335,8 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     client.done(client.put(COPY, json!({"profiles": ["default", "logging"]})).await).await;
     restore().await;
     assert_eq!(devices().await, json!({}));
-    assert!(refresh().await.contains("trial shares storage volume default/pgdata with db"));
+    assert!(refresh().await.contains("left out: device data: storage volume default/pgdata is in use by db"));
+    assert_eq!(volumes(client, "trial").await, ["logs"], "it has that one through its profile");
 }
 
 #[tokio::test]
@@ -343,11 +365,11 @@ async fn a_copy_keeps_its_own_volume_on_another_member() {
     let answer = client.post(INSTANCES, json!({"name": "trial", "source": source})).await;
     let reported = warnings(&answer);
     client.done(answer).await;
-    assert!(reported.contains("Give trial its own device data") && !reported.contains("shares"), "{reported}");
+    assert!(reported.contains("left out: device data"), "{reported}");
 }
 
 #[tokio::test]
-async fn a_writable_host_path_is_never_shared_silently() {
+async fn a_writable_host_path_is_shared_only_on_request() {
     let world = with_target(1).await;
     let client = world.client();
     let devices = json!({
@@ -357,19 +379,20 @@ async fn a_writable_host_path_is_never_shared_silently() {
     let body = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
     client.done(client.post(INSTANCES, body).await).await;
     let (stored, file) = (store(client, "", json!({"name": "db"})).await, export(client, "/1.0/instances/db").await);
-    let check = async |answer: Answer, expected: &str| {
-        let reported = warnings(&answer);
-        assert!(reported.contains(expected) && !reported.contains("/srv/docs"), "{expected}: {reported}");
-        client.done(answer).await;
-    };
-    let restored = client.post(&stored, json!({"name": "restored"})).await;
-    assert!(!warnings(&restored).contains("shares"), "{restored:?}");
-    check(restored, "writes to host path /srv/data").await;
-    assert_eq!(volumes(client, "restored").await, ["/srv/docs"]);
-    let imported = upload(client, INSTANCES, &[("x-lxd-name", "imported")], Body::from(file)).await;
-    check(imported, "imported shares host path /srv/data with db.").await;
-    let copied = client.post(INSTANCES, json!({"name": "copy", "source": {"type": "copy", "source": "db"}})).await;
-    check(copied, "copy shares host path /srv/data with db, imported.").await;
+    for (share_disks, expected) in [(false, &["/srv/docs"][..]), (true, &["/srv/data", "/srv/docs"][..])] {
+        let [restored, imported, copied] =
+            ["restored", "imported", "copied"].map(|name| format!("{name}-{share_disks}"));
+        let check = async |name: &str, answer: Answer| {
+            assert_eq!(warnings(&answer).contains("writes to host path /srv/data"), !share_disks, "{answer:?}");
+            client.done(answer).await;
+            assert_eq!(volumes(client, name).await, expected, "{name}");
+        };
+        check(&restored, client.post(&stored, json!({"name": restored, "share_disks": share_disks})).await).await;
+        let url = format!("{INSTANCES}?share-disks={share_disks}");
+        check(&imported, upload(client, &url, &[("x-lxd-name", &imported)], Body::from(file.clone())).await).await;
+        let source = json!({"type": "copy", "source": "db", "share_disks": share_disks});
+        check(&copied, client.post(INSTANCES, json!({"name": copied, "source": source})).await).await;
+    }
 }
 
 #[tokio::test]

@@ -138,11 +138,40 @@ async fn a_copy_does_not_share_a_disk_silently() {
     far.create("db", false).await;
     target.patch("/1.0/instances/db", json!({"devices": devices("/srv/data")})).await.ok();
     let post = json!({"name": "c1", "devices": devices("/srv/data"), "source": {"type": "migration", "refresh": true}});
-    for expected in ["c1 shares host path /srv/data with db", "c1 keeps its own device data"] {
+    for expected in
+        ["left out: device data: the original instance writes to host path /srv/data", "c1 keeps its own device data"]
+    {
         let [_, received] = copy("push", [&near, &far], (url, json!({"name": "c1"})), (INSTANCES, post.clone())).await;
         assert!(received.succeeded() && json!(received.metadata).to_string().contains(expected), "{received:?}");
         target.patch(url, json!({"devices": devices("/srv/own")})).await.ok();
     }
+}
+
+#[tokio::test]
+async fn a_move_brings_everything_or_is_refused() {
+    let near = World::of(1).await;
+    let far = World::of(1).await;
+    near.create("c1", false).await;
+    let url = "/1.0/instances/c1";
+    let uuid = near.client().get(url).await.ok()["config"]["volatile.uuid"].clone();
+    let post =
+        json!({"name": "c1", "config": {"volatile.uuid": uuid}, "source": {"type": "migration", "mode": "push"}});
+    for (field, key, value) in [("config", "colour", json!("red")), ("devices", "ib0", json!({"type": "infiniband"}))] {
+        let mut post = post.clone();
+        post[field][key] = value;
+        let refused = far.client().post(INSTANCES, post).await.error(400);
+        assert!(refused.contains(key) && refused.contains("nothing was changed"), "{refused}");
+    }
+    let snapshots = format!("{url}/snapshots");
+    near.client().done(near.client().post(&snapshots, json!({"name": "incus"})).await).await;
+    let relocate = async || copy("push", [&near, &far], (url, json!({"name": "c1"})), (INSTANCES, post.clone())).await;
+    let [sent, received] = relocate().await;
+    assert!(!sent.succeeded() && received.err.contains("hard links"), "{sent:?} {received:?}");
+    far.client().get(url).await.error(404);
+
+    near.client().done(near.client().delete(&format!("{snapshots}/incus")).await).await;
+    assert!(relocate().await.iter().all(Operation::succeeded));
+    assert_eq!(far.client().get(url).await.ok()["config"]["volatile.uuid"], uuid);
 }
 
 #[tokio::test]

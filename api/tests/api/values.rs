@@ -84,7 +84,7 @@ async fn a_snapshot_outlives_what_it_refers_to() {
     assert_eq!(client.post("/1.0/profiles", web).await.code, 201);
     let body = json!({
         "name": "c1", "source": {"type": "none"}, "profiles": ["web"], "config": {"user.b": "2"},
-        "devices": {"eth1": {"type": "nic", "network": "lab"}, "data": {"type": "disk", "source": "/srv", "path": "/srv"}},
+        "devices": {"eth1": {"type": "nic", "network": "lab"}, "data": {"type": "disk", "source": "/srv", "path": "/srv", "readonly": "true"}},
     });
     client.done(client.post("/1.0/instances", body).await).await;
     client.done(client.post("/1.0/instances/c1/snapshots", json!({"name": "s"})).await).await;
@@ -113,7 +113,7 @@ async fn a_snapshot_outlives_what_it_refers_to() {
         client.done(copied).await;
         let devices = client.get(&format!("/1.0/instances/{name}")).await.ok()["devices"].clone();
         let devices: Vec<&String> = devices.as_object().unwrap().keys().collect();
-        assert_eq!(devices, ["data", "root"]);
+        assert_eq!(devices, ["data", "eth1", "root"]);
         client.done(client.delete(&format!("/1.0/instances/{name}")).await).await;
     }
     let own = json!({"eth1": {"type": "nic", "network": "lab", "name": "eth5"}});
@@ -124,6 +124,7 @@ async fn a_snapshot_outlives_what_it_refers_to() {
     let shown = client.get("/1.0/instances/c1").await.ok();
     assert_eq!((&shown["profiles"], &shown["config"]["user.b"]), (&json!([]), &json!("2")));
     let devices: Vec<&String> = shown["devices"].as_object().map(|all| all.keys().collect()).unwrap_or_default();
-    assert_eq!(devices, ["data", "root"]);
+    assert_eq!(devices, ["data", "eth1", "root"]);
+    assert_eq!(shown["devices"]["eth1"]["type"], "none");
     assert_eq!(shown["expanded_devices"]["root"]["pool"], "default");
 }

@@ -51,10 +51,13 @@ pub struct Post {
     /// `none`, `gzip`, `bzip2`, `xz` or `zstd`. Empty for that of the project, or of the cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compression_algorithm: String,
-    /// Also backs up each storage volume of the instance, at the same moment. `volumes` in the metadata of the operation
-    /// lists these backups, which are deleted with that of the instance.
+    /// Lists the backups of the instance's storage volumes as `volumes` in the metadata of the operation, for separate
+    /// downloads. They are deleted with that of the instance.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
+    /// Leaves out the storage volumes of the instance. By default, they are saved at the same moment.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub without_volumes: bool,
 }
 
 /// `POST` of a backup: renames it.

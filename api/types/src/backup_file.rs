@@ -1,6 +1,7 @@
 //! The index of a backup file: what is in the file, with all configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +47,12 @@ pub struct Index {
     /// Identifies the storage volumes that the instance and its snapshots referred to. Earlier releases omit it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volume_ids: Vec<String>,
+    /// The index of each of `volumes`, if this file encloses their files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub enclosed: Vec<Index>,
+    /// The addresses that networks had assigned to the instance, by interface.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<String, Ipv4Addr>,
 }
 
 /// A storage volume that was backed up together with an instance.

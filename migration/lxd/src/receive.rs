@@ -76,7 +76,10 @@ fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
         PayloadKind::Files | PayloadKind::Disk => created / 1000,
     };
     let is_known = offer.snapshots.len() == offer.names.len();
-    let at = |number: usize| offer.snapshots.get(number).filter(|_| is_known)?.created.map(micros);
+    let at = |number: usize| {
+        let snapshot = offer.snapshots.get(number).filter(|_| is_known)?;
+        snapshot.created_micros.or(snapshot.created.map(micros))
+    };
     let all = offer.names.iter().enumerate().map(|(number, name)| {
         let created_at = at(number).and_then(|at| u64::try_from(at).ok()).map_or(Timestamp::NEVER, Timestamp);
         Offered { name: name.clone(), created_at }
@@ -103,6 +106,10 @@ struct Transfer {
 impl Incoming for Transfer {
     fn snapshots(&self) -> &[Offered] {
         &self.snapshots
+    }
+
+    fn keeps_hard_links(&self) -> bool {
+        self.offer.session().is_some()
     }
 
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {

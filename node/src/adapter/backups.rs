@@ -1,6 +1,7 @@
 //! Backup files of this member's instances and storage volumes: made of snapshots while they are downloaded, and unpacked
 //! by the agent while they are uploaded.
 
+mod enclosed;
 mod index;
 
 use std::io;
@@ -25,6 +26,7 @@ use futures_util::{StreamExt, stream};
 use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, oneshot};
 
+use self::enclosed::SharedFile;
 use super::growth;
 
 /// Pieces of a file that wait for its receiver.
@@ -33,7 +35,7 @@ const DEPTH: usize = 4;
 const PLACE: &str = "the storage pool";
 
 /// Access to backup files, through the pools and the agent.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NodeBackups {
     pub sender: Arc<VolumeSender>,
     pub incoming_volumes: Arc<IncomingVolumes>,
@@ -42,7 +44,7 @@ pub struct NodeBackups {
 #[async_trait]
 impl Backups for NodeBackups {
     async fn export(&self, export: Export) -> Result<Pieces, PortError> {
-        let Export { backup, pool, mut index, snapshots } = export;
+        let Export { backup, pool, mut index, snapshots, enclosed } = export;
         let id = backup.volume;
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
         let subject = subject(&index.kind)?;
@@ -71,10 +73,11 @@ impl Backups for NodeBackups {
         };
         let (chunks, mut made) = mpsc::channel(DEPTH);
         let (ended, end) = oneshot::channel();
+        let enclosed = enclosed::pieces(Arc::new(self.clone()), enclosed);
         self.sender.supervisor.spawn("export backup", OnExit::Log, async move {
             let _held = held;
             // Without a receiver, nobody needs to know.
-            let _ = ended.send(file.write(&store, chunks, &Progress::new()).await);
+            let _ = ended.send(file.write_enclosing(&store, chunks, &Progress::new(), enclosed).await);
         });
         let Some(first) = made.recv().await else {
             let failed = end.await.unwrap_or(Ok(())).map_err(error);
@@ -109,14 +112,8 @@ impl Backups for NodeBackups {
         let subject = subject(&index.kind)?;
         index::check(&index)?;
         let (ids, of_snapshots) = owners::of(&index)?;
-        Ok(Box::new(Opened {
-            file,
-            index,
-            subject,
-            ids,
-            of_snapshots,
-            incoming_volumes: Arc::clone(&self.incoming_volumes),
-        }))
+        let file = SharedFile::new(file);
+        Ok(Box::new(Opened { file, index, subject, ids, of_snapshots, backups: self.clone() }))
     }
 }
 
@@ -141,12 +138,12 @@ fn subject(kind: &str) -> Result<Subject, PortError> {
 /// A file whose index is known.
 #[derive(Debug)]
 struct Opened {
-    file: archive::BackupFile,
+    file: SharedFile,
     index: Index,
     subject: Subject,
     ids: Ids,
     of_snapshots: Vec<Ids>,
-    incoming_volumes: Arc<IncomingVolumes>,
+    backups: NodeBackups,
 }
 
 impl BackupFile for Opened {
@@ -154,12 +151,17 @@ impl BackupFile for Opened {
         &self.index
     }
 
+    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+        let backups: Arc<dyn Backups> = Arc::new(self.backups.clone());
+        enclosed::files(&backups, &self.file, &self.index)
+    }
+
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        let Opened { file, index, subject, ids, of_snapshots, incoming_volumes } = *self;
+        let Opened { file, index, subject, ids, of_snapshots, backups } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
         let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
-        Box::new(Rest { id, file, contents, growth, incoming_volumes })
+        Box::new(Rest { id, file, contents, growth, backups })
     }
 }
 
@@ -167,16 +169,16 @@ impl BackupFile for Opened {
 #[derive(Debug)]
 struct Rest {
     id: VolumeId,
-    file: archive::BackupFile,
+    file: SharedFile,
     contents: Contents,
     growth: Growth,
-    incoming_volumes: Arc<IncomingVolumes>,
+    backups: NodeBackups,
 }
 
 #[async_trait]
 impl IncomingVolume for Rest {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        let (id, incoming_volumes) = (self.id, Arc::clone(&self.backups.incoming_volumes));
         incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
@@ -184,10 +186,12 @@ impl IncomingVolume for Rest {
 #[async_trait]
 impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { file, contents, growth, .. } = *self;
+        let Rest { file, contents, growth, backups, .. } = *self;
         let contents = Contents { largest_disk: growth::most(to, &growth), ..contents };
-        let restored =
-            file.restore((store, PLACE), &growth::widened(store, to, &growth), &contents, &Progress::new()).await;
+        let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
+        let progress = Progress::new();
+        let restored = file.restore((store, PLACE), &growth::widened(store, to, &growth), &contents, &progress).await;
+        backups.sender.pools.transfers.note_losses(to.id, &progress);
         growth::fit(store, to, growth, restored).await
     }
 }

@@ -6,6 +6,7 @@
 //!                                            '--restore--> Build: state by state, oldest first
 //!
 //!  backup/index.yaml                                      first: what follows, with all configuration
+//!  backup/volumes/N/PIECE                                 the file of storage volume N of an instance, in pieces
 //!  backup/snapshots/S/..., backup/container/...           trees of a container
 //!  backup/virtual-machine/..., backup/virtual-machine.img small files and the disk of a virtual machine
 //!  backup/volume/... or backup/volume.img                 a storage volume; *.bin: a stream of the file system
@@ -38,11 +39,15 @@ use basalt_storage::image::pack::Fidelity;
 use basalt_storage::transfer::is_sent_xattr;
 
 /// All that belongs to a guest.
-const WHOLE: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr };
+const WHOLE: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
 /// What the files are called in errors.
 const WHAT: &str = "backup";
 /// The driver whose streams are understood here, in any pool.
 const BTRFS: &str = "btrfs";
 const INDEX: &str = "backup/index.yaml";
+/// Directory with the files of an instance's storage volumes. A member needs its size in advance, so they are in pieces.
+const ENCLOSED: &str = "backup/volumes";
+/// Most bytes in one of these pieces.
+const MAX_PIECE: usize = 4 << 20;
 /// Copy of the configuration, next to the root of an instance.
 const CONFIG: &str = "backup.yaml";

@@ -3,6 +3,7 @@
 
 mod hostile;
 mod maker;
+mod properties;
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -219,6 +220,7 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     let disk = std::fs::File::options().write(true).open(disk).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&disk, b"end", 6 << 20).unwrap();
     std::fs::write(state.join("hardware.json"), "{}").unwrap();
+    std::fs::write(state.join("OVMF_VARS_4M.ms.fd"), "boot order").unwrap();
     std::fs::write(state.join("agent.key"), "secret").unwrap();
     std::fs::create_dir(state.join("tpm")).unwrap();
     std::fs::write(state.join("tpm/tpm2-00.permall"), "sealed").unwrap();
@@ -236,6 +238,7 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     let Some(Attached::Device { state, .. }) = store.volumes.open(to.id).await.unwrap() else { panic!("no disk") };
     assert_eq!(std::fs::read_to_string(state.join("hardware.json")).unwrap(), "{}");
     assert_eq!(std::fs::read_to_string(state.join("tpm/tpm2-00.permall")).unwrap(), "sealed");
+    assert_eq!(std::fs::read_to_string(state.join("OVMF_VARS_4M.ms.fd")).unwrap(), "boot order");
     assert!(!state.join("agent.key").exists());
 }
 

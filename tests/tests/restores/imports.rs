@@ -82,6 +82,33 @@ fn ambiguous_names(node: &Node, path: &Path) {
     assert_eq!(size("cd2"), size("cd"));
 }
 
+/// By default, one file has the volumes. Neither its import nor a copy writes to those of the original.
+fn one_file_and_copies(bed: &Testbed, other: &Node) {
+    let node = &bed.nodes[0];
+    let dir = bed.dir();
+    let file = dir.join("whole.tar.gz");
+    run(node, &format!("import {} whole --target {}", file.display(), other.name));
+    check(node, dir, ("default", "whole"), "default/whole-pgdata");
+    assert_eq!(run(node, "storage volume file pull default whole-pgdata/note - --snapshot s0"), "snapshot");
+
+    run(node, "start whole");
+    run(node, "copy whole twin");
+    check(node, dir, ("default", "twin"), "default/twin-whole-pgdata");
+    assert_eq!(run(node, "storage volume snapshot list default whole-pgdata --format csv").lines().count(), 1);
+    write_note(node, dir, "twin-whole-pgdata", "test");
+    check(node, dir, ("default", "whole"), "default/whole-pgdata");
+    run(node, "copy whole twin --refresh");
+    check(node, dir, ("default", "twin"), "default/twin-whole-pgdata");
+
+    let before = everything(node);
+    let whole = std::fs::read(&file).unwrap();
+    for quarters in [1, 3] {
+        std::fs::write(&file, &whole[..whole.len() * quarters / 4]).unwrap();
+        stderr(node, &format!("import {} cut", file.display()), false);
+        assert_eq!(everything(node), before);
+    }
+}
+
 fn as_tenant(bed: &Testbed, file: &str) {
     let node = &bed.nodes[0];
     run(node, "project create bare -c limits.cpu=4 -c features.profiles=false");
@@ -123,6 +150,7 @@ fn an_export_is_imported_with_its_own_volumes() {
     for (file, compression) in [("monday.tar", "none"), ("x.tar.xz", "xz"), ("b.tar.bz2", "bzip2")] {
         run(node, &format!("export db {dir}/{file} --with-volumes --instance-only --compression {compression}"));
     }
+    run(node, &format!("export db {dir}/whole.tar.gz"));
     write_note(node, path, "pgdata", "live");
 
     let text = stderr(node, &format!("import {dir}/db.tar.gz db2"), true);
@@ -138,6 +166,7 @@ fn an_export_is_imported_with_its_own_volumes() {
     assert_eq!(run(node, "list db3 -c L --format csv").trim(), other.name);
     as_tenant(&bed, &format!("{dir}/db.tar.gz"));
     refusals(node, path);
+    one_file_and_copies(&bed, other);
     ambiguous_names(node, path);
     assert_eq!(run(node, "storage volume file pull default pgdata/note -"), "live");
 

@@ -10,8 +10,8 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use basalt_client::Client;
+use anyhow::{Context as _, Result, anyhow};
+use basalt_client::{Client, Error};
 use basalt_types::backup_target::{RestorePost, RunPost, StoredBackup, VerifyPost};
 use clap::Subcommand;
 use time::OffsetDateTime;
@@ -66,19 +66,22 @@ pub(crate) enum Command {
     },
     /// Create an instance or a volume from a backup
     ///
-    /// It is created in the current project. References to objects that this cluster does not have, such as a network, are omitted with a
-    /// warning. The storage volumes in an instance's backup become new volumes; existing ones are never changed. After the loss
+    /// It is created in the current project. Settings that no longer fit, such as an interface whose network is gone, are set aside and
+    /// listed. The storage volumes in an instance's backup become new volumes; existing ones are never changed. After the loss
     /// of a whole cluster, create a new one, give it the key, and create the target again: the backups are still there.
     Restore {
         #[arg(value_name = "TARGET")]
         backup_target: String,
         /// Instance or volume (POOL/VOLUME[@MEMBER]) to use its latest backup, or a backup as shown by `list`
         name: String,
-        /// [default: the original name]
+        /// [default: the name in `list`]
         new_name: Option<String>,
         /// Restore the instance without its storage volumes
         #[arg(long)]
         instance_only: bool,
+        /// Keep writable host paths and existing storage volumes, even if other instances use them
+        #[arg(long)]
+        share_disks: bool,
         /// Restore only this storage volume from the backup of an instance
         #[arg(long, value_name = "POOL/VOLUME", conflicts_with = "instance_only")]
         volume: Option<String>,
@@ -139,7 +142,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
         Command::List { backup_target, name, output } => list(&context.client()?, &backup_target, name, output).await,
-        Command::Restore { backup_target, name, new_name, instance_only, volume, storage, target } => {
+        Command::Restore { backup_target, name, new_name, instance_only, share_disks, volume, storage, target } => {
             let client = context.client()?.at(target.as_deref());
             let all = client.stored_backups(&backup_target).await?;
             let names = Names::of(&all);
@@ -150,12 +153,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                     "Warning: restoring a backup of project {from} into project {to}; --project selects another"
                 ));
             }
-            let wanted =
-                RestorePost { instance_only, name: new_name.unwrap_or_default(), pool: storage.unwrap_or_default() };
+            let wanted = RestorePost {
+                instance_only,
+                share_disks,
+                name: new_name.unwrap_or_default(),
+                pool: storage.unwrap_or_default(),
+            };
             let (id, old_name) = part(found, volume.as_deref())?;
             let begun = client.restore_stored(&backup_target, id, &wanted).await?;
-            context.follow(&client, &begun, "Restoring").await?;
-            // A backup from before a rename is listed under the new name, but restored under the old one.
+            context.follow(&client, &begun, "Restoring").await.map_err(|error| interrupted(error, &begun.location))?;
             let made = super::import::created_name(&begun).unwrap_or_else(|| old_name.to_owned());
             context.say(format!("Created {made} from {}", names.label(found)))
         }
@@ -188,6 +194,21 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
     }
+}
+
+/// Explains the error of a restore whose `member` has stopped answering.
+fn interrupted(error: anyhow::Error, member: &str) -> anyhow::Error {
+    let is_lost = matches!(
+        error.downcast_ref::<Error>(),
+        Some(Error::Forgotten | Error::Connect { .. } | Error::Transport { .. } | Error::Api { code: 503, .. })
+    );
+    if !is_lost {
+        return error;
+    }
+    anyhow!(
+        "lost contact with member {member} during the restore ({error}). If its agent has stopped, nothing was created: it \
+         deletes what is incomplete when it starts. Check `basalt list`, and try again"
+    )
 }
 
 /// Returns the id and the name of a backup, or of one of the volumes in it.
@@ -276,6 +297,16 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupted_restore_names_its_member_and_the_next_step() {
+        let text = interrupted(Error::Forgotten.into(), "node2").to_string();
+        for part in ["member node2", "nothing was created", "try again"] {
+            assert!(text.contains(part), "{text}");
+        }
+        let refused = Error::Api { code: 409, text: "it exists".into() };
+        assert_eq!(interrupted(refused.into(), "node2").to_string(), "it exists");
+    }
 
     #[test]
     fn a_key_is_never_replaced() {

@@ -25,8 +25,11 @@ pub(crate) struct Export {
     /// Exclude snapshots
     #[arg(long)]
     instance_only: bool,
-    /// Also export each attached storage volume from the same moment, as NAME.DEVICE.VOLUME.tar.gz beside NAME.tar.gz
+    /// Exclude the attached storage volumes, which the file has by default
     #[arg(long)]
+    without_volumes: bool,
+    /// Write each attached storage volume to its own file, NAME.DEVICE.VOLUME.tar.gz beside NAME.tar.gz
+    #[arg(long, conflicts_with = "without_volumes")]
     with_volumes: bool,
     #[command(flatten)]
     format: Format,
@@ -59,9 +62,20 @@ pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
     if args.with_volumes && args.file.as_deref() == Some(FilePath::new(STANDARD)) {
         bail!("--with-volumes writes several files: specify a directory instead of standard output");
     }
-    let wanted = Post { instance_only: args.instance_only, with_volumes: args.with_volumes, ..args.format.request() };
+    let wanted = Post {
+        instance_only: args.instance_only,
+        with_volumes: args.with_volumes,
+        without_volumes: args.without_volumes,
+        ..args.format.request()
+    };
     let of = Path::of("instances").segment(&args.instance);
     save(context, &client, (of, args.instance.as_str()), args.file.as_deref(), wanted).await
+}
+
+/// Returns when the server deletes a temporary backup, in case that nobody is left to do it.
+pub(crate) fn expiry() -> Result<String> {
+    let tomorrow = OffsetDateTime::now_utc() + Duration::DAY;
+    tomorrow.format(&Rfc3339).context("the clock of this host is wrong")
 }
 
 /// Backs up what is at the path `of`, and saves that as `file`.
@@ -75,9 +89,7 @@ pub(crate) async fn save(
     if let Some(file) = file.filter(|file| !file.is_dir() && file.symlink_metadata().is_ok()) {
         bail!("{} exists already: remove it, or choose another name", file.display());
     }
-    // In case that nobody is left to delete it.
-    let tomorrow = OffsetDateTime::now_utc() + Duration::DAY;
-    wanted.expires_at = Some(tomorrow.format(&Rfc3339).context("the clock of this host is wrong")?);
+    wanted.expires_at = Some(expiry()?);
     let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
     let made = context.follow(client, &started, &format!("Backing up {name}")).await?;
     let backup = &Client::backup_name(&made)?;
@@ -86,7 +98,8 @@ pub(crate) async fn save(
         if wanted.with_volumes {
             download_volumes(client, (name, &made), file, &mut volumes).await?;
         }
-        download(client, (of.clone(), backup), file, "").await
+        let own = of.clone().with_some("without-volumes", wanted.with_volumes.then_some("true"));
+        download(client, (own, backup), file, "").await
     };
     let saved = match Box::pin(saved).await {
         Err(error) => {

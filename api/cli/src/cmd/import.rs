@@ -25,21 +25,29 @@ pub(crate) struct Import {
     /// Target member or @GROUP
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
-    /// Ignore the files that `export --with-volumes` has written beside FILE
+    /// Ignore the storage volumes that were exported with the instance
     #[arg(long)]
     without_volumes: bool,
+    /// Keep writable host paths and existing storage volumes, even if other instances use them
+    #[arg(long)]
+    share_disks: bool,
 }
 
 pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let client = context.client()?.at(args.target.as_deref());
     let names = (args.name.as_deref(), args.storage.as_deref());
     let is_alone = args.without_volumes || args.file == FilePath::new(STANDARD);
+    let instances = Path::of("instances")
+        .with_some("without-volumes", args.without_volumes.then_some("true"))
+        .with_some("share-disks", args.share_disks.then_some("true"));
     let name = match if is_alone { None } else { volumes::find(&args.file)? } {
         Some((instance, volumes)) => {
-            send(context, &client, names.0, |feed| client.upload_with_volumes((&instance, &volumes), names, feed))
-                .await?
+            send(context, &client, names.0, |feed| {
+                client.upload_with_volumes(instances, (&instance, &volumes), names, feed)
+            })
+            .await?
         }
-        None => upload(context, &client, Path::of("instances"), &args.file, names).await?,
+        None => upload(context, &client, instances, &args.file, names).await?,
     };
     context.say(format!("Created instance {name}"))
 }

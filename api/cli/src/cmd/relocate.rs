@@ -42,6 +42,9 @@ struct Destination {
     /// Remove all profiles
     #[arg(long, conflicts_with = "profiles")]
     no_profiles: bool,
+    /// Attach the storage volumes and writable host paths of the source, even if other instances use them
+    #[arg(long)]
+    share_disks: bool,
     /// Transfer mode, if the target is in another cluster
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     mode: Mode,
@@ -141,6 +144,7 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
             source: args.source.clone(),
             project: here.project().to_owned(),
             instance_only: args.instance_only,
+            share_disks: args.destination.share_disks,
             refresh: args.refresh,
             refresh_exclude_older: args.refresh_exclude_older,
             ..Source::default()

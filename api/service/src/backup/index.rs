@@ -14,7 +14,7 @@ use basalt_types::backup_file::{Config, Index};
 use basalt_types::operation::Status;
 use basalt_types::{Devices, Map, volume as wire};
 
-use super::Owner;
+use super::{Owner, addresses};
 use crate::render;
 
 /// Returns the index, and the snapshots in the file.
@@ -46,6 +46,8 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
         project_created_at: None,
         inherited_roots: Vec::new(),
         volume_ids: Vec::new(),
+        enclosed: Vec::new(),
+        addresses: Default::default(),
     };
     if let (Owner::Instance(found), Subject::Instance(spec)) = (owner, &backup.subject) {
         let snapshots = view.snapshots_of(found.id).filter(|one| ids.contains(&one.id));
@@ -58,6 +60,7 @@ pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) 
                 volumes.extend(view.volumes_named(&disk.pool, &found.project, &disk.volume).map(|volume| volume.id));
             }
         }
+        index.addresses = addresses::assigned(view, found);
         index.volume_ids = volumes.iter().map(ToString::to_string).collect();
     }
     (index, ids)

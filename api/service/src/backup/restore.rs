@@ -15,6 +15,7 @@ use basalt_types::operation::Operation;
 use serde_json::{Map, json};
 use tokio::sync::oneshot;
 
+use super::addresses::{self, Addresses};
 use super::progress::{Arrived, PROGRESS};
 use super::{ended, size};
 use crate::await_applied::to_the_end;
@@ -27,7 +28,8 @@ use crate::{instance_resource, volume_resource, wait};
 /// What a backup is restored as. This member is its owner.
 #[derive(Debug)]
 pub(crate) enum Record {
-    Instance(Box<Instance>, Vec<Snapshot>),
+    /// With the addresses that it gets back if they are free.
+    Instance(Box<Instance>, Vec<Snapshot>, Addresses),
     Volume(Box<CustomVolume>, Vec<Snapshot<VolumeSpec>>),
 }
 
@@ -42,7 +44,7 @@ impl Restore {
     /// without its content. `arrived` says how much of the file has come, if a client sends it.
     pub(crate) async fn start(self, call: Call, arrived: Option<Arrived>) -> Result<Operation, Error> {
         let (new, action, source, project) = match &self.record {
-            Record::Instance(made, _) => {
+            Record::Instance(made, ..) => {
                 let new = instance_resource::operation(&made.name, &made.project);
                 (new, "instance-created", format!("/1.0/instances/{}", made.name), made.project.clone())
             }
@@ -75,8 +77,10 @@ impl Restore {
 
     async fn propose(self, call: &Call) -> Result<Content, Error> {
         let Restore { record, file } = self;
+        let mut addresses = Addresses::new();
         let (id, snapshots, command) = match record {
-            Record::Instance(instance, snapshots) => {
+            Record::Instance(instance, snapshots, saved) => {
+                addresses = saved;
                 let (id, ids) = (Id::Instance(instance.id), snapshots.iter().map(|snapshot| snapshot.id).collect());
                 (id, ids, Command::Instance(InstanceCommand::Import { instance, snapshots }))
             }
@@ -88,7 +92,7 @@ impl Restore {
         call.propose(command).await?;
         let (sender, raised) = oneshot::channel();
         let growth = Growth { spare: size::spare(&call.latest(), id.volume()), raised: sender };
-        Ok(Content { id, incoming_volume: file.restore(id.volume(), snapshots, growth), raised })
+        Ok(Content { id, incoming_volume: file.restore(id.volume(), snapshots, growth), raised, addresses })
     }
 }
 
@@ -113,12 +117,13 @@ struct Content {
     id: Id,
     incoming_volume: Box<dyn IncomingVolume>,
     raised: oneshot::Receiver<u64>,
+    addresses: Addresses,
 }
 
 impl Content {
     /// Waits until the content is available, and reports progress. If it cannot be obtained, the record is removed.
     async fn deliver(self, call: &Call, handle: &Handle, arrived: Option<Arrived>) -> Result<(), Error> {
-        let Content { id, incoming_volume, mut raised } = self;
+        let Content { id, incoming_volume, mut raised, addresses } = self;
         let tasks = &call.tasks;
         let made = async {
             match id {
@@ -126,18 +131,28 @@ impl Content {
                 Id::Volume(id) => wait::volume::filled(tasks, id, incoming_volume.deliver(), handle).await,
             }
         };
-        match arrived {
-            Some(arrived) => arrived.reported(handle, made).await?,
-            None => wait::following(tasks, (handle, PROGRESS), id.volume(), made).await?,
+        let delivered = match arrived {
+            Some(arrived) => arrived.reported(handle, made).await,
+            None => wait::following(tasks, (handle, PROGRESS), id.volume(), made).await,
+        };
+        if let Err(error) = delivered {
+            let is_gone = call.latest().volume(id.volume()).is_none();
+            return Err(if is_gone { with_remedy(error) } else { error });
+        }
+        if let Id::Instance(id) = id {
+            add_warnings(handle, addresses::reassign(call, id, &addresses).await);
+        }
+        let flattened = call.ports.volumes.flattened_subvolumes(id.volume());
+        if flattened > 0 {
+            let warning = format!(
+                "{flattened} Btrfs subvolumes were restored as plain directories, which Docker's btrfs driver cannot \
+                 use: restore into a Btrfs pool to keep them"
+            );
+            add_warnings(handle, vec![warning]);
         }
         let Ok(bytes) = raised.try_recv() else { return Ok(()) };
         match size::raise(call, id.volume(), bytes).await {
-            // The response may have been sent long ago.
-            Ok(warning) => {
-                // One operation may restore several volumes.
-                let earlier = handle.snapshot().metadata.and_then(|all| all.get("warnings")?.as_array().cloned());
-                handle.metadata("warnings", earlier.into_iter().flatten().chain([json!(warning)]).collect());
-            }
+            Ok(warning) => add_warnings(handle, vec![warning]),
             Err(error) => {
                 wait::backup::discard(tasks, id.volume()).await;
                 return Err(error);
@@ -145,4 +160,24 @@ impl Content {
         }
         Ok(())
     }
+}
+
+/// Tells the user of a restore that has failed and was undone what to do, if the cause may pass.
+fn with_remedy(error: Error) -> Error {
+    match error {
+        Error::Unavailable(why) | Error::Internal(why) => {
+            Error::Unavailable(format!("{why}. Nothing was created: try again"))
+        }
+        other => other,
+    }
+}
+
+/// The response may have been sent long ago, and one operation may restore several volumes.
+fn add_warnings(handle: &Handle, warnings: Vec<String>) {
+    if warnings.is_empty() {
+        return;
+    }
+    let earlier = handle.snapshot().metadata.and_then(|all| all.get("warnings")?.as_array().cloned());
+    let added = warnings.into_iter().map(|warning| json!(warning));
+    handle.metadata("warnings", earlier.into_iter().flatten().chain(added).collect());
 }

@@ -141,11 +141,13 @@ async fn try_instance(
         target: Target::Any,
         name: throwaway_name(),
         pool: pool.to_owned(),
+        purpose: import::Purpose::Restore,
+        share_disks: false,
     };
     let index = bare(file.index());
     let mut planned = plan(call, (backup_target, true), &wanted, index).await?;
     planned.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
-    let (mut made, _, _) = import::record(&planned.preview, wanted, &planned.index)?;
+    let (mut made, _, _) = import::record(&planned.preview, &wanted, &planned.index)?;
     made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
     let id = made.id;
     let root = (made, Vec::new(), file);

@@ -6,7 +6,7 @@ use basalt_model::{InstanceName, ProfileName, ProjectName, SnapshotId, StateView
 use basalt_types::Map;
 use basalt_types::instance::Post;
 
-use super::{adapt, address, find_snapshot, volatile};
+use super::{adapt, address, find_snapshot, protection, set_aside, volatile};
 use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
@@ -65,7 +65,8 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
     };
     // A snapshot may refer to what was deleted since. Clients send that back.
     let lost = adapt::lost_devices(&call.view, &instance.project, &from);
-    devices.retain(|name, properties| !lost.contains_key(name) || from.devices.get(name) != Some(properties));
+    let mut unusable = devices.clone();
+    unusable.retain(|name, properties| lost.contains_key(name) && from.devices.get(name) == Some(properties));
     let lost = adapt::lost_profiles(&call.view, &instance.project, &from);
     let exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
     named.retain(|named| !lost.iter().any(|name| name.as_str() == named && !exists(name)));
@@ -83,6 +84,17 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
         devices,
         profiles: spec::profiles(&call.view, project, &named)?,
     };
+    set_aside::devices(&call.view, project, &mut spec, unusable.keys());
+    // The profiles of another project differ, and what a deleted profile had is known only from the instance.
+    let has_same_profiles = body
+        .profiles
+        .as_ref()
+        .is_none_or(|names| names.iter().map(String::as_str).eq(from.profiles.iter().map(ProfileName::as_str)));
+    if has_same_profiles {
+        let model = if lost.is_empty() { &from } else { &instance.spec };
+        protection::keep_filters(&call.view, project, &mut spec, &call.view.expanded_devices(&instance.project, model));
+        protection::keep_security(&call.view, project, &mut spec, &call.view.expanded_config(&instance.project, model));
+    }
     if call.view.root_disk(project, &spec).is_none() {
         adapt::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
     }

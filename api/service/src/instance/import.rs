@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  index --translate--> what a user could ask for here ---> the same checks as for any new instance ---> record, volume
-//!                              '--> what this cluster lacks is left out, with a warning
+//!                              '--> what does not fit this cluster is set aside and listed; a move is refused
 //! ```
 //! Nothing in the file is trusted: anybody may have written it.
 
@@ -12,20 +12,21 @@ mod root;
 mod translate;
 pub mod volumes;
 
-use basalt_model::instance::{Instance, Kind, Placement, Run};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Kind, Placement, Run, Spec};
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
 use basalt_model::{
-    Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
-    VolumeId, device, keys, quota,
+    Command, Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView,
+    Timestamp, VolumeId, device, keys, quota, restriction,
 };
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_types::backup_file::Index;
 use basalt_types::instance as wire;
 
-use super::shared_volumes;
+use super::{set_aside, shared_volumes};
 use crate::backup::progress::Arrived;
 use crate::backup::{ended, moment, reported};
 use crate::call::Call;
@@ -44,54 +45,133 @@ pub struct ImportOptions {
     /// Empty for that of the file.
     pub name: String,
     pub pool: String,
+    pub purpose: Purpose,
+    /// Whether the instance keeps the writable disks that other instances have too.
+    pub share_disks: bool,
 }
 
-/// Imports the instance in `file`. `volume_files` are either none, or those of all volumes that were exported with it.
-pub async fn restore(
-    call: Call,
-    wanted: ImportOptions,
-    (file, volume_files): (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>),
-    arrived: Option<Arrived>,
-) -> Outcome {
+/// What becomes of the original of an imported instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// It may still exist, or be gone.
+    Restore,
+    /// It stays on another server, which may be on the same host.
+    Copy,
+    /// It is deleted after the import, so nothing may be left out.
+    Move,
+}
+
+/// The files in a request.
+pub struct Upload {
+    pub instance: Box<dyn BackupFile>,
+    /// Either none, or those of all volumes that were exported with the instance.
+    pub volumes: Vec<Box<dyn BackupFile>>,
+    /// Whether to ignore the volumes that the instance's file encloses.
+    pub without_volumes: bool,
+    /// The keys, devices and profiles that a move changes.
+    pub changes: wire::Put,
+}
+
+impl std::fmt::Debug for Upload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Upload").field("name", &self.instance.index().name).finish_non_exhaustive()
+    }
+}
+
+/// Imports an instance with its volumes.
+pub async fn restore(call: Call, wanted: ImportOptions, upload: Upload, arrived: Option<Arrived>) -> Outcome {
+    let Upload { instance: file, volumes: mut volume_files, without_volumes, changes } = upload;
+    if volume_files.is_empty() && !without_volumes {
+        volume_files = file.enclosed();
+    }
     let mut index = file.index().clone();
+    if let Some(found) = &mut index.config.container {
+        change(found, changes);
+    }
+    // A tenant may have written the file, and must not choose the address to which a forward still points.
+    if !call.who.full() && call.view.projects.get(&wanted.project).is_some_and(restriction::restricted) {
+        index.addresses.clear();
+    }
     let left_out = volumes::match_files(&mut index, &volume_files)?;
     let planned = NewVolumes::plan(&call, &wanted, (index, volume_files), volumes::WITHOUT_VOLUMES)?;
-    let (instance, snapshots, mut warnings) = planned.records(wanted)?;
-    warnings.extend(shared_volumes::warnings(&planned.preview.view, &instance));
+    let (instance, snapshots, mut warnings) = planned.records(&wanted)?;
     warnings.extend(reported(left_out));
     let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), arrived)).await?;
     // The response ends the body, so it waits for the operation.
     outcome::warned(outcome::started(&ended(&call, begun).await), warnings)
 }
 
-/// Whether the instance comes back beside its original, rather than in its place.
-pub(crate) fn is_second(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
-    index.config.container.as_ref().is_some_and(|found| {
-        let is_renamed = !wanted.name.is_empty() && wanted.name != *old_name(index, found);
-        is_renamed || translate::is_here(view, &found.config)
-    })
+fn change(found: &mut wire::Instance, changes: wire::Put) {
+    found.config.extend(changes.config.unwrap_or_default());
+    found.devices.extend(changes.devices.unwrap_or_default());
+    if let Some(profiles) = changes.profiles {
+        found.profiles = profiles;
+    }
 }
 
-/// Like [`record`], without the volumes of other instances. Those in `own` are restored with it.
+fn is_renamed(wanted: &ImportOptions, index: &Index, found: &wire::Instance) -> bool {
+    wanted.purpose != Purpose::Move && !wanted.name.is_empty() && wanted.name != *old_name(index, found)
+}
+
+/// Whether the instance comes back beside its original, rather than in its place.
+pub(crate) fn is_second(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
+    let found = index.config.container.as_ref();
+    found.is_some_and(|found| is_renamed(wanted, index, found) || translate::is_here(view, &found.config))
+}
+
+/// Like [`record`], without the disks of other instances. The volumes in `own` are restored with it.
 fn separated(
     call: &Call,
-    wanted: ImportOptions,
+    wanted: &ImportOptions,
     index: &Index,
     own: &[VolumeId],
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     let view = &call.view;
-    let is_second = is_second(view, &wanted, index);
-    let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
+    let (mut instance, mut snapshots, mut left_out) = record(call, wanted, index)?;
     root::inherit(view, index, &mut instance, &mut snapshots);
-    warnings.extend(reported(if is_second {
-        shared_volumes::detach_all(view, &mut instance, &mut snapshots, own, |found| {
-            volumes::is_other(view, index, found)
-        })
-    } else {
-        shared_volumes::detach_taken(view, &mut instance)
-    }));
-    warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));
+    if is_second(view, wanted, index) && !wanted.share_disks {
+        let is_other = |found: &_| volumes::is_other(view, index, found);
+        left_out.extend(shared_volumes::detach_all(view, &mut instance, &mut snapshots, own, is_other));
+        left_out.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
+    }
+    let mut warnings = fit(view, wanted, &mut instance, &mut snapshots, left_out)?;
+    warnings.extend(spec::warnings(view, &instance.project, &instance.spec, None));
     Ok((instance, snapshots, warnings))
+}
+
+/// Takes the disks of others from a new instance, and sets aside the settings that the cluster would refuse. Returns
+/// warnings for these, and for what is already `left_out`.
+///
+/// # Errors
+/// A move would lose something.
+pub(crate) fn fit(
+    view: &StateView,
+    wanted: &ImportOptions,
+    instance: &mut Instance,
+    snapshots: &mut [Snapshot],
+    mut left_out: Vec<String>,
+) -> Result<Vec<String>, Error> {
+    if !wanted.share_disks {
+        if wanted.purpose == Purpose::Copy {
+            left_out.extend(shared_volumes::detach_host_paths(view, instance, snapshots));
+        }
+        left_out.extend(shared_volumes::detach_shared(view, instance));
+    }
+    let record = instance.clone();
+    let import = |spec: &Spec| {
+        let instance = Box::new(Instance { spec: spec.clone(), ..record.clone() });
+        Command::Instance(InstanceCommand::Import { instance, snapshots: Vec::new() })
+    };
+    left_out.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import));
+    let warnings = reported(left_out);
+    if wanted.purpose == Purpose::Move && !warnings.is_empty() {
+        return Err(Error::Refused(format!(
+            "the move would lose settings of the instance or its snapshots, so nothing was changed ({}). Create what is \
+             missing here or remove it there, or copy the instance and check the copy before you delete the original",
+            warnings.join("; ")
+        )));
+    }
+    Ok(warnings)
 }
 
 /// Returns the name that the instance had when the backup was made.
@@ -102,7 +182,7 @@ fn old_name<'a>(index: &'a Index, found: &'a wire::Instance) -> &'a String {
 /// Returns the records of the instance and its snapshots, and what was left out.
 pub(crate) fn record(
     call: &Call,
-    wanted: ImportOptions,
+    wanted: &ImportOptions,
     index: &Index,
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
@@ -115,13 +195,13 @@ pub(crate) fn record(
         "virtual-machine" => Kind::VirtualMachine,
         _ => Kind::Container,
     };
-    let ImportOptions { project, target, name, pool } = wanted;
+    let ImportOptions { project, target, name, pool, .. } = wanted.clone();
     let pool = self::pool(&call.view, &project, &pool, index)?;
     let old_name = old_name(index, found);
     let name = if name.is_empty() { old_name } else { &name };
     let place = translate::Place { view: &call.view, project: &project, pool: &pool, kind };
     let Translated { mut spec, mut left_out } = place.translate(&Foreign::from(found));
-    left_out.extend(place.identify(&mut spec, &Foreign::from(found), name != old_name));
+    left_out.extend(place.identify(&mut spec, &Foreign::from(found), is_renamed(wanted, index, found)));
     spec.devices = spec::devices(&call.view, spec.devices, &Default::default())?;
     let spec = spec::complete(&call.view, &project, spec, None)?;
     let (id, now) = (InstanceId(uuid::Uuid::now_v7()), clock::now());
@@ -157,7 +237,7 @@ pub(crate) fn record(
         report: None,
         pending: Default::default(),
     };
-    Ok((instance, snapshots, reported(left_out)))
+    Ok((instance, snapshots, left_out))
 }
 
 /// Returns the pool of the request, or else that of the file if there is one of this name, or else that of the default
@@ -193,6 +273,7 @@ impl<'a> From<&'a wire::Instance> for Foreign<'a> {
             description: &found.description,
             ephemeral: found.ephemeral,
             config: &found.config,
+            expanded_config: &found.expanded_config,
             devices: &found.devices,
             expanded_devices: &found.expanded_devices,
             profiles: &found.profiles,
@@ -207,6 +288,7 @@ impl<'a> From<&'a wire::Snapshot> for Foreign<'a> {
             description: "",
             ephemeral: found.ephemeral,
             config: &found.config,
+            expanded_config: &found.expanded_config,
             devices: &found.devices,
             expanded_devices: &found.expanded_devices,
             profiles: &found.profiles,

@@ -1,8 +1,10 @@
 //! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
-//! been deleted since: it is left out, and the operation says so. Backups and standby copies continue as they are now.
+//! been deleted since: it is set aside, and the operation says so. Backups and standby copies continue as they are now.
+//! A caller who may not edit the instance restores only its content.
 
 use std::collections::BTreeSet;
 
+use basalt_model::access::Need;
 use basalt_model::command::InstanceCommand;
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Intent, Phase, Report, Spec, StopMode};
@@ -13,7 +15,8 @@ use basalt_port::clock;
 use serde_json::{Map, json};
 
 use super::adapt::{keep_root, lost_devices, lost_profiles, reported};
-use super::{address, delete, find_snapshot, shared_volumes, volatile};
+use super::shared_volumes::{self, SourceLocation};
+use super::{address, delete, find_snapshot, protection, set_aside, volatile};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
@@ -40,7 +43,19 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
             format!("its memory depends on device {device}, which needs {missing}: restore it without --stateful");
         return Err(Error::invalid("stateful", why));
     }
+    let may_edit = call.clone().require(Need::Edit, &instance.project).is_ok();
     let (mut spec, left_out) = spec(&call.view, instance, &wanted);
+    let only_content = content_only(instance, &wanted);
+    let keeps_configuration = !may_edit && !has_same_settings(&spec, &only_content);
+    if keeps_configuration && stateful {
+        let why =
+            "its memory depends on an earlier configuration, which you may not edit: restore it without --stateful";
+        return Err(Error::invalid("stateful", why));
+    }
+    let left_out = if may_edit { left_out } else { Vec::new() };
+    if !may_edit {
+        spec = only_content;
+    }
     // An empty value replaces what was saved with the disk until now.
     for key in [keys::VOLATILE_LAST_STATE_MEMORY.name(), keys::VOLATILE_LAST_STATE_MEMORY_SIZE.name()] {
         if instance.spec.config.contains_key(key) {
@@ -48,7 +63,13 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         }
     }
     spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
-    let (command, warnings) = command(&call.view, instance, (&wanted, stateful), spec);
+    let mut warnings = Vec::new();
+    if may_edit {
+        warnings = adapt_disks_and_addresses(&call.view, instance, (&wanted, stateful), &mut spec);
+    } else if keeps_configuration {
+        warnings.push("only the disk was restored, as you may not edit the configuration".to_owned());
+    }
+    let command = command(instance, &wanted, &spec);
     stay_stopped(call, instance).await?;
     call.propose(command).await?;
     let new = New { ..call.instance_operation("Restoring snapshot", instance) };
@@ -90,31 +111,49 @@ async fn stay_stopped(call: &Call, instance: &Instance) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the command for a restore, and warnings. A copied snapshot has the disks and the fixed addresses of another
+fn command(instance: &Instance, wanted: &Snapshot, spec: &Spec) -> Command {
+    let spec = Box::new(spec.clone());
+    Command::Instance(InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec, stop: KILL })
+}
+
+/// Makes the cluster accept `spec`, and returns warnings. A copied snapshot has the disks and the fixed addresses of another
 /// instance, so this one keeps its own.
-fn command(
+fn adapt_disks_and_addresses(
     view: &StateView,
     instance: &Instance,
     (wanted, stateful): (&Snapshot, bool),
-    mut spec: Spec,
-) -> (Command, Vec<String>) {
-    let with = |spec: &Spec| {
-        Command::Instance(InstanceCommand::Restore {
-            id: instance.id,
-            snapshot: wanted.id,
-            spec: Box::new(spec.clone()),
-            stop: KILL,
-        })
-    };
-    let is_copied = keys::VOLATILE_UUID.text(&wanted.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config);
-    let mut warnings = if is_copied { shared_volumes::keep_apart(view, instance, &mut spec) } else { Vec::new() };
+    spec: &mut Spec,
+) -> Vec<String> {
+    let with = |spec: &Spec| command(instance, wanted, spec);
+    let mut warnings = Vec::new();
+    if keys::VOLATILE_UUID.text(&wanted.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config) {
+        warnings = shared_volumes::keep_own(view, instance, spec, SourceLocation::ThisCluster, |_| false);
+    }
     // Only after a refusal, as addresses that the instance itself holds count as taken. Saved memory depends on them.
-    if !stateful && ClusterState::clone(view).apply(&with(&spec)).is_err() {
+    if !stateful && ClusterState::clone(view).apply(&with(spec)).is_err() {
         let taken = address::taken(view, &instance.project, &spec.devices);
         warnings.extend(address::leave_out(&mut spec.devices, &taken, &instance.spec.devices));
+        warnings.extend(crate::backup::reported(set_aside::refused_settings(view, &instance.project, spec, with)));
     }
-    warnings.extend(detached(view, instance, &spec));
-    (with(&spec), warnings)
+    warnings.extend(detached(view, instance, spec));
+    warnings
+}
+
+/// Returns the current spec, with only those keys of the snapshot that describe its content.
+fn content_only(instance: &Instance, wanted: &Snapshot) -> Spec {
+    let mut spec = instance.spec.clone();
+    spec.describe_image(wanted.spec.about_image());
+    volatile::change_past(&mut spec.config);
+    spec
+}
+
+fn has_same_settings(one: &Spec, other: &Spec) -> bool {
+    let settings = |spec: &Spec| {
+        let mut config = spec.config.clone();
+        config.retain(|key, _| keys::VOLATILE.rest(key).is_none());
+        config
+    };
+    one.devices == other.devices && one.profiles == other.profiles && settings(one) == settings(other)
 }
 
 /// Starts an instance, and waits until it runs.
@@ -141,7 +180,12 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
         keep_root(view, project, present, &mut spec);
     }
     let devices = lost_devices(view, project, &spec);
-    spec.devices.retain(|name, _| !devices.contains_key(name));
+    set_aside::devices(view, project, &mut spec, devices.keys());
+    // Nothing records what a deleted profile had. The instance has replaced it with something.
+    if !profiles.is_empty() {
+        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, present));
+        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, present));
+    }
     keep_protection(view, instance, &mut spec);
     (spec, reported(&profiles, &devices))
 }

@@ -8,11 +8,11 @@ use basalt_types::instance::{BulkState, StatePut};
 use basalt_types::state::Action;
 use serde_json::Map;
 
-use super::memory;
+use super::{memory, reconnect};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::operation::New;
-use crate::outcome::Outcome;
+use crate::outcome::{self, Outcome};
 use crate::{instance_resource, wait};
 
 /// A parsed request for a state change.
@@ -82,12 +82,15 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
         (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
         (requested, _) => requested?,
     };
+    let boots = matches!(body.action, Some(Action::Start | Action::Restart));
+    let warnings = if boots { reconnect::interfaces(&call, &instance).await } else { Vec::new() };
     let request = ask(&call, &instance, requested).await?;
-    call.start(call.instance_operation(requested.description, &instance), |call, _| async move {
+    let started = call.start(call.instance_operation(requested.description, &instance), |call, _| async move {
         wait::settled(&call.tasks, instance.id, request, requested.phase).await?;
         call.happened_to(requested.event, &instance);
         Ok(Map::new())
-    })
+    });
+    outcome::warned(started, warnings)
 }
 
 /// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance

@@ -21,6 +21,7 @@ use basalt_model::{ClusterState, Command, StateView};
 use basalt_types::{Devices, Map};
 
 use super::address;
+use super::shared_volumes::{SourceLocation, keep_own};
 use crate::call::Call;
 use crate::error::Error;
 use crate::{etag, render, spec};
@@ -99,7 +100,8 @@ fn keep_devices(
     let addresses =
         source.map(|source| address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
     let mut warnings = addresses.unwrap_or_default();
-    warnings.extend(super::shared_volumes::keep_own(view, copy, &mut spec, |_| false));
+    let location = if source.is_some() { SourceLocation::ThisCluster } else { SourceLocation::OtherServer };
+    warnings.extend(keep_own(view, copy, &mut spec, location, |_| false));
     *devices = spec.devices;
     warnings
 }

@@ -7,7 +7,7 @@ use basalt_types::backup as wire;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::Reply;
-use crate::route::{Access, BYTES, Need, Route};
+use crate::route::{Access, BYTES, Need, Parameter, Route};
 use crate::routes::backup;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -24,6 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
             .starts_operation(),
         Route::delete(ONE, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
+            .with(&[Parameter::WithoutVolumes])
             .returns_raw(BYTES),
     ]
 }

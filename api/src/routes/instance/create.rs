@@ -18,7 +18,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates an instance, or imports one from a backup file or another server.",
         )
         .at_member()
-        .with(&[Parameter::Files])
+        .with(&[Parameter::Files, Parameter::Move, Parameter::ShareDisks, Parameter::WithoutVolumes])
         .takes::<Post>()
         .takes_raw(BYTES)
         .starts_operation(),

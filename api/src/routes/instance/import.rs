@@ -3,12 +3,14 @@
 mod volumes;
 
 use basalt_model::target::Target;
-use basalt_service::instance::import::{ImportOptions, owner, restore};
+use basalt_service::instance::import::{ImportOptions, Purpose, Upload, owner, restore};
 use basalt_service::instance::new_instance;
 use basalt_service::outcome::Outcome;
+use basalt_types::instance::Put;
 
 use crate::call::HttpCall;
 use crate::dialect::name_header;
+use crate::error::Error;
 use crate::routes::backup::receive::receive;
 use crate::routes::backup::several;
 
@@ -17,20 +19,27 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
     let files = call.query("files").map(several::lengths).transpose()?;
+    let without_volumes = call.flag("without-volumes");
+    let changes = call.query("move").map(serde_json::from_str::<Put>).transpose();
+    let changes = changes.map_err(|why| Error::invalid("move", why))?;
     let with_volumes = match target {
-        Target::Any => volumes::member(&call, &project, files.is_some()).await?,
+        Target::Any => volumes::member(&call, &project, files.is_some(), without_volumes).await?,
         Target::Member(_) | Target::Group(_) => None,
     };
     let owner = owner::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
     call.on(owner)?;
     let wanted = {
         let text = |name: &str| name_header(&call.headers, name).map(str::to_owned);
-        ImportOptions { project, target, name: text("name")?, pool: text("pool")? }
+        let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
+        let share_disks = call.flag("share-disks");
+        ImportOptions { project, target, name: text("name")?, pool: text("pool")?, purpose, share_disks }
+    };
+    let changes = changes.unwrap_or_default();
+    let import = |instance, volumes, arrived| {
+        restore((*call).clone(), wanted, Upload { instance, volumes, without_volumes, changes }, arrived)
     };
     match files {
-        Some(lengths) => several::receive(&call, &lengths, |files| restore((*call).clone(), wanted, files, None)).await,
-        None => {
-            receive(&call, |file, arrived| restore((*call).clone(), wanted, (file, Vec::new()), Some(arrived))).await
-        }
+        Some(lengths) => several::receive(&call, &lengths, |(instance, volumes)| import(instance, volumes, None)).await,
+        None => receive(&call, |file, arrived| import(file, Vec::new(), Some(arrived))).await,
     }
 }

@@ -15,8 +15,8 @@ table! {
      directories apply to containers and host disks to virtual machines.";
 
     BACKUP: OptionalKey<bool> = "backup", BOOL, "true; false for an ISO image",
-        "Storage volumes: whether scheduled backups of the instance include the volume, and likewise snapshots and \
-         exports with --with-volumes.", live, since(crate::level::LEVEL_10);
+        "Storage volumes: whether scheduled backups and exports of the instance include the volume, and likewise \
+         snapshots with --with-volumes.", live, since(crate::level::LEVEL_10);
     BOOT_PRIORITY: OptionalKey<u32> = "boot.priority", number(0, 4_294_967_295), "0 for the root disk",
         "VMs: the firmware tries the disks and interfaces that have a priority, highest first.",
         since(LEVEL_9);

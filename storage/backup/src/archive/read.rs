@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::btrfs::ModeLimits;
 use super::layout::{Layout, Place, State};
-use super::{CONFIG, INDEX, WHAT};
+use super::{CONFIG, ENCLOSED, INDEX, MAX_PIECE, WHAT};
 
 /// Largest index: that of an instance with a thousand snapshots has some megabytes.
 const MAX_INDEX: u64 = 8 << 20;
@@ -76,6 +76,18 @@ impl BackupFile {
         };
         self.reader = reader;
         Ok((self, config))
+    }
+
+    /// Returns the next piece of the enclosed file with this number; `None` at its end.
+    pub async fn enclosed_piece(mut self, file: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
+        let mut reader = self.reader;
+        let read = spawn_blocking("read backup", move || reader.enclosed_piece(file).map(|piece| (reader, piece)));
+        let (reader, piece) = tokio::select! {
+            read = read => read??,
+            never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
+        };
+        self.reader = reader;
+        Ok((self, piece))
     }
 }
 
@@ -169,6 +181,22 @@ impl Reader {
         let why = "Backup file is missing required information: neither its index nor its first files describe the \
              instance";
         Err(Error::invalid(WHAT, why))
+    }
+
+    fn enclosed_piece(&mut self, file: usize) -> Result<Option<Vec<u8>>, Error> {
+        while let Some(member) = self.member()? {
+            let path = normal(&member.path);
+            // A file that was packed again by hand has members for the directories.
+            if member.kind == MemberKind::Dir && (path == b"backup/" || path.starts_with(ENCLOSED.as_bytes())) {
+                continue;
+            }
+            if path.starts_with(format!("{ENCLOSED}/{file}/").as_bytes()) {
+                return self.content(&member, MAX_PIECE as u64).map(Some);
+            }
+            self.next = Some(member);
+            break;
+        }
+        Ok(None)
     }
 
     /// Reads a small file whole.

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_model::image::Compression;
-use basalt_model::instance::{VM_HARDWARE, VM_TPM};
+use basalt_model::instance::{VM_HARDWARE, VM_TPM, is_uefi_variables};
 use basalt_model::{Timestamp, VolumeId};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::confined::Tree;
@@ -18,10 +18,11 @@ use basalt_storage::shift::Unshift;
 use basalt_storage::volume::ROOTFS;
 use basalt_storage::{Error, Progress, Store, TreeView, disk};
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
 
 use super::part::{Out, Part};
-use super::{CONFIG, INDEX, Streams, Subject, WHOLE};
+use super::{CONFIG, ENCLOSED, INDEX, MAX_PIECE, Streams, Subject, WHOLE};
 
 /// Chunks that wait for the receiver.
 const DEPTH: usize = 8;
@@ -53,15 +54,33 @@ impl Export {
     /// Writes the file to `out`, chunk by chunk. Nobody may change the volume meanwhile, apart from what is written to its
     /// present state if that is no part of the file. `progress` counts bytes of its files.
     pub async fn write(self, store: &Store, out: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
+        self.write_enclosing(store, out, progress, stream::empty().boxed()).await
+    }
+
+    /// Like [`Export::write`], for a file that encloses others. `enclosed` yields their pieces, each with the number of
+    /// its file.
+    pub async fn write_enclosing(
+        self,
+        store: &Store,
+        out: mpsc::Sender<Bytes>,
+        progress: &Progress,
+        enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
+    ) -> Result<(), Error> {
         let (chunks, made) = mpsc::channel(DEPTH);
-        let write = self.parts(store, chunks, progress);
+        let write = self.parts(store, chunks, progress, enclosed);
         let (written, passed) = tokio::join!(write, pass(made, out));
         // Without a receiver, writing fails as well: report the cause.
         passed.map_err(|error| Error::io("backup", "send file", error))?;
         written
     }
 
-    async fn parts(self, store: &Store, chunks: mpsc::Sender<Bytes>, progress: &Progress) -> Result<(), Error> {
+    async fn parts(
+        self,
+        store: &Store,
+        chunks: mpsc::Sender<Bytes>,
+        progress: &Progress,
+        mut enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
+    ) -> Result<(), Error> {
         let failed = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
         let (index, compression) = (self.index, self.compression);
         let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
@@ -71,6 +90,17 @@ impl Export {
             io::Result::Ok(archive)
         };
         let mut archive = spawn_blocking("write backup", begin).await?.map_err(failed)?;
+        let mut pieces = 0u64;
+        while let Some(next) = enclosed.next().await {
+            let (file, mut bytes) = next.map_err(failed)?;
+            while !bytes.is_empty() {
+                let piece = bytes.split_to(bytes.len().min(MAX_PIECE));
+                let path = format!("{ENCLOSED}/{file}/{pieces:012}");
+                pieces += 1;
+                let write = move || put(&mut archive, &path, 0o600, modified, &piece).map(|()| archive);
+                archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
+            }
+        }
         for (number, part) in self.parts.iter().enumerate() {
             if let Some(streams) = &self.streams {
                 let path = format!("{}.bin", self.subject.top(&part.name)).into();
@@ -148,8 +178,14 @@ impl State {
         if let Some(config) = &self.part.config {
             put(archive, &format!("{top}/{CONFIG}"), 0o400, self.modified, config)?;
         }
-        let hardware = Path::new(disk::STATE).join(VM_HARDWARE);
-        for (from, name) in [(Path::new(METADATA), METADATA), (hardware.as_path(), VM_HARDWARE)] {
+        let state = Path::new(disk::STATE);
+        let mut files =
+            vec![(PathBuf::from(METADATA), METADATA.to_owned()), (state.join(VM_HARDWARE), VM_HARDWARE.to_owned())];
+        if self.subject == Subject::Vm && volume.exists(state)? {
+            let names = volume.read_dir(state)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
+            files.extend(names.filter(|name| is_uefi_variables(name.as_bytes())).map(|name| (state.join(&name), name)));
+        }
+        for (from, name) in files {
             match volume.open_file(from) {
                 Ok(file) => {
                     let mut content = Vec::new();

@@ -15,9 +15,13 @@ const MAX_INDEX: u64 = 8 << 20;
 /// The server's decoder may read further ahead than ours.
 const READ_AHEAD: u64 = 256 << 10;
 
-/// Returns the file of an instance and those of its volumes. `None` if it was not exported with any.
+/// Returns the file of an instance and those of its volumes. `None` if none were exported as separate files.
 pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile>)>> {
-    let Some((instance, index)) = open(file).filter(|(_, index)| !index.volumes.is_empty()) else { return Ok(None) };
+    let Some((instance, index)) =
+        open(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed.is_empty())
+    else {
+        return Ok(None);
+    };
     let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let beside = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
     let beside: Vec<PathBuf> = beside.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;

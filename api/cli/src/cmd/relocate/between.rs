@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
-use basalt_types::instance::{Instance, Post, Rename, Source};
+use basalt_types::instance::{Instance, Post, Put, Rename, Source};
 use basalt_types::operation::Status;
 use basalt_types::profile::Profile;
 use basalt_types::{Devices, Map};
 
 use super::{Copy, Destination, Move};
+use crate::cmd::file_transfer::{FileTransfer, Route};
 use crate::cmd::{remote_copy, state};
 use crate::context::Context;
 use crate::pairs;
@@ -57,11 +58,63 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let name = if name.is_empty() { source } else { name };
     let how = Source { instance_only: args.instance_only, ..Source::default() };
     let path = Path::of("instances").segment(source);
-    Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
+    let is_container = found.kind == "container";
+    match Route::between(&from, &to).await? {
+        Route::FromBasalt if !is_container => bail!(
+            "LXD and Incus cannot receive the UEFI variables and the TPM state of {source}: copy it, and check the copy \
+             before you delete the original"
+        ),
+        route @ (Route::ToBasalt | Route::FromBasalt) if is_container => {
+            let to = target_client(&to, &args.destination);
+            let collection = import_path(&to, route, &args.destination, found).await?;
+            let pool = args.destination.storage.as_deref();
+            let without_snapshots = args.instance_only;
+            let transfer =
+                FileTransfer { from: &from, source: path, to: &to, collection, name, pool, without_snapshots };
+            Box::pin(transfer.run(context)).await?;
+        }
+        Route::Direct | Route::ToBasalt | Route::FromBasalt => {
+            Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
+        }
+    }
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
     let copy = remote_copy::shown(args.new_name.as_deref(), name);
     deleted.await.with_context(|| format!("{copy} is complete, but {} still exists", args.name))?;
     context.say(format!("Moved {} to {copy}", args.name))
+}
+
+fn target_client(to: &Client, destination: &Destination) -> Client {
+    let to = to.at(destination.target.as_deref());
+    match &destination.target_project {
+        Some(project) => to.in_project(Some(project)),
+        None => to,
+    }
+}
+
+/// Returns where to send the backup file of a container that moves, with the changes that the user wants.
+async fn import_path(to: &Client, route: Route, destination: &Destination, mut found: Instance) -> Result<Path> {
+    let instances = Path::of("instances");
+    if route == Route::FromBasalt {
+        if !destination.config.is_empty() || !destination.devices.is_empty() || destination.profiles().is_some() {
+            bail!("LXD and Incus cannot change {} while they import it: change it before the move", found.name);
+        }
+        return Ok(instances);
+    }
+    let before = found.devices.clone();
+    let changed = destination.devices_of_copy(&found)?;
+    found.devices.extend(changed);
+    if destination.profiles().is_none() {
+        keep_root_size(to, &mut found).await;
+    }
+    found.devices.retain(|name, device| before.get(name) != Some(&*device));
+    let changes = Put {
+        config: Some(pairs::map(&destination.config)?),
+        devices: Some(found.devices),
+        profiles: destination.profiles(),
+        ..Put::default()
+    };
+    let instances = instances.with("move", &serde_json::to_string(&changes)?);
+    Ok(instances.with_some("share-disks", destination.share_disks.then_some("true")))
 }
 
 fn root(devices: &Devices) -> Option<(&String, &Map)> {
@@ -90,11 +143,7 @@ async fn send(
     (to, name): (&Client, &str),
     (destination, mut found, how): (&Destination, Instance, Source),
 ) -> Result<()> {
-    let to = to.at(destination.target.as_deref());
-    let to = match &destination.target_project {
-        Some(project) => to.in_project(Some(project)),
-        None => to,
-    };
+    let to = target_client(to, destination);
     let changed = destination.devices_of_copy(&found)?;
     found.devices.extend(changed);
     if destination.profiles().is_none() {
@@ -119,7 +168,12 @@ async fn send(
         ephemeral: found.ephemeral,
         profiles: Some(destination.profiles().unwrap_or(found.profiles)),
         description: found.description,
-        source: Source { kind: "migration".to_owned(), container_only: how.instance_only, ..how },
+        source: Source {
+            kind: "migration".to_owned(),
+            container_only: how.instance_only,
+            share_disks: destination.share_disks,
+            ..how
+        },
         ..Post::default()
     };
     let send = async |target| {

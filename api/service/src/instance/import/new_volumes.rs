@@ -14,13 +14,14 @@ use basalt_model::keys::disk;
 use basalt_model::keys::volume::VOLATILE_RESTORES;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::{CustomVolume, Report};
-use basalt_model::{ClusterState, Command, PoolName, StateView, VolumeId, VolumeName, device};
+use basalt_model::{ClusterState, Command, PoolName, ProjectName, StateView, VolumeId, VolumeName, device};
 use basalt_port::backups::BackupFile;
 use basalt_types::backup_file::{AttachedVolume, Index};
 use basalt_types::operation::Operation;
 use basalt_types::{Devices, Map};
 
 use super::{ImportOptions, is_second, separated};
+use crate::backup::addresses::Addresses;
 use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
@@ -50,6 +51,8 @@ pub(crate) struct NewVolumes {
     /// The index of the instance, whose devices refer to the new volumes.
     pub(crate) index: Index,
     pub(crate) volumes: Vec<NewVolume>,
+    /// The addresses that the instance gets back if they are free.
+    addresses: Addresses,
     warnings: Vec<String>,
     /// The command that restores the instance without them.
     alternative: &'static str,
@@ -65,7 +68,9 @@ impl NewVolumes {
     ) -> Result<Self, Error> {
         let saved = index.volumes.clone();
         let preview = call.clone();
-        let mut planned = NewVolumes { preview, index, volumes: Vec::new(), warnings: Vec::new(), alternative };
+        let addresses = if is_second(&call.view, wanted, &index) { Addresses::new() } else { index.addresses.clone() };
+        let mut planned =
+            NewVolumes { preview, index, addresses, volumes: Vec::new(), warnings: Vec::new(), alternative };
         for (volume, file) in saved.iter().zip(files) {
             planned.add(wanted, volume, file)?;
         }
@@ -86,7 +91,9 @@ impl NewVolumes {
     fn add(&mut self, wanted: &ImportOptions, saved: &AttachedVolume, file: Box<dyn BackupFile>) -> Result<(), Error> {
         let call = &self.preview;
         let pool = super::pool(&call.view, &wanted.project, &wanted.pool, file.index())?;
-        let name = self.free_name(wanted, &pool, &saved.name)?;
+        let instance = if wanted.name.is_empty() { &self.index.name } else { &wanted.name };
+        let replaces_original = !is_second(&call.view, wanted, &self.index);
+        let name = free_name(&call.view, &pool, &wanted.project, instance, &saved.name, replaces_original)?;
         let (volume, snapshots, left_out) = record(call, &call.pool(pool.as_str())?, name.as_str(), file.index())?;
         self.warnings.extend(left_out.into_iter().chain(edit::unlimited(call, &volume)));
         if (pool.as_str(), name.as_str()) != (saved.pool.as_str(), saved.name.as_str()) {
@@ -103,19 +110,6 @@ impl NewVolumes {
         Ok(())
     }
 
-    /// Returns the old name if the instance replaces its original, or else one that starts with the instance's name.
-    fn free_name(&self, wanted: &ImportOptions, pool: &PoolName, old: &str) -> Result<VolumeName, Error> {
-        let view = &self.preview.view;
-        let instance = if wanted.name.is_empty() { &self.index.name } else { &wanted.name };
-        let stem: String = format!("{instance}-{old}").chars().take(NAME_CHARS).collect();
-        let old = (!is_second(view, wanted, &self.index)).then(|| old.to_owned());
-        let numbered = (2..view.volumes.len() + 2).map(|number| format!("{stem}-{number}"));
-        let mut names =
-            old.into_iter().chain([stem.clone()]).chain(numbered).filter_map(|name| VolumeName::new(name).ok());
-        let free = names.find(|name| view.volumes_named(pool, &wanted.project, name).next().is_none());
-        free.ok_or_else(|| Error::invalid("name", format!("{stem:?} is not a valid name for a storage volume")))
-    }
-
     fn assume(&mut self, command: &Command) -> Result<(), Error> {
         let mut state = ClusterState::clone(&self.preview.view);
         state.apply(command)?;
@@ -124,7 +118,7 @@ impl NewVolumes {
     }
 
     /// Returns the records of the instance and its snapshots, which have no volumes of other instances, and warnings.
-    pub(crate) fn records(&self, wanted: ImportOptions) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
+    pub(crate) fn records(&self, wanted: &ImportOptions) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
         let own: Vec<VolumeId> = self.volumes.iter().map(|new| new.record.id).collect();
         let (instance, snapshots, mut warnings) = separated(&self.preview, wanted, &self.index, &own)?;
         warnings.extend_from_slice(&self.warnings);
@@ -141,7 +135,7 @@ impl NewVolumes {
     pub(crate) async fn start(mut self, root: Root, call: Call, arrived: Option<Arrived>) -> Result<Operation, Error> {
         if self.volumes.is_empty() {
             let (instance, snapshots, file) = root;
-            return Restore { record: Record::Instance(Box::new(instance), snapshots), file }
+            return Restore { record: Record::Instance(Box::new(instance), snapshots, self.addresses), file }
                 .start(call, arrived)
                 .await;
         }
@@ -161,7 +155,8 @@ impl NewVolumes {
 
     /// Restores the volumes and then the instance, or nothing. Returns the volumes.
     pub(crate) async fn restore(self, root: Root, call: &Call, handle: &Handle) -> Result<Vec<VolumeId>, Error> {
-        let (volumes, alternative, mut begun) = (self.volumes, self.alternative, Vec::new());
+        let NewVolumes { volumes, addresses, alternative, .. } = self;
+        let mut begun = Vec::new();
         let restored = async {
             let (instance, snapshots, file) = root;
             for NewVolume { mut record, saved, snapshots, file } in volumes {
@@ -170,13 +165,31 @@ impl NewVolumes {
                 let restore = Restore { record: Record::Volume(Box::new(record), snapshots), file };
                 restore.run(call, handle).await.map_err(|error| failed(&saved, &error, alternative))?;
             }
-            Restore { record: Record::Instance(Box::new(instance), snapshots), file }.run(call, handle).await
+            Restore { record: Record::Instance(Box::new(instance), snapshots, addresses), file }.run(call, handle).await
         };
         match Box::pin(restored).await {
             Ok(()) => Ok(begun),
             Err(error) => Err(undo(call, &begun, error).await),
         }
     }
+}
+
+/// Returns a name for the volume `old` of a new instance: that one if it `may_keep` it and it is free, or else one that
+/// starts with the instance's name.
+pub(crate) fn free_name(
+    view: &StateView,
+    pool: &PoolName,
+    project: &ProjectName,
+    instance: &str,
+    old: &str,
+    may_keep: bool,
+) -> Result<VolumeName, Error> {
+    let stem: String = format!("{instance}-{old}").chars().take(NAME_CHARS).collect();
+    let old = may_keep.then(|| old.to_owned());
+    let numbered = (2..view.volumes.len() + 2).map(|number| format!("{stem}-{number}"));
+    let mut names = old.into_iter().chain([stem.clone()]).chain(numbered).filter_map(|name| VolumeName::new(name).ok());
+    let free = names.find(|name| view.volumes_named(pool, project, name).next().is_none());
+    free.ok_or_else(|| Error::invalid("name", format!("{stem:?} is not a valid name for a storage volume")))
 }
 
 fn refers_to(properties: &Map, volume: &AttachedVolume) -> bool {
@@ -206,8 +219,8 @@ pub(crate) fn failed(volume: &AttachedVolume, error: &Error, alternative: &str) 
     Error::Refused(format!("storage volume {pool}/{name}{device}: {error} (`{alternative}` omits the volumes)"))
 }
 
-/// Deletes the volumes of a failed restore. Returns its error, which also names those that remain.
-async fn undo(call: &Call, volumes: &[VolumeId], mut error: Error) -> Error {
+/// Deletes the volumes of a failed restore or copy. Returns its error, which also names those that remain.
+pub(crate) async fn undo(call: &Call, volumes: &[VolumeId], mut error: Error) -> Error {
     for id in volumes {
         if let Err(why) = delete(call, &[*id]).await
             && let Some(CustomVolume { pool, name, .. }) = call.latest().volumes.get(id)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::member::{Duty, Member};
 use basalt_model::target::Target;
-use basalt_model::{GroupName, NodeId, ProjectName, keys, restriction};
+use basalt_model::{GroupName, NodeId, ProjectName, StateView, keys, restriction};
 
 use crate::call::Call;
 use crate::error::Error;
@@ -15,13 +15,22 @@ use crate::error::Error;
 /// # Errors
 /// There is none.
 pub fn choose(call: &Call, project: &ProjectName, target: &Target) -> Result<NodeId, Error> {
-    let groups = call.view.projects.get(project).and_then(restriction::groups);
-    let view = &call.view;
+    choose_near(&call.view, project, target, call.me())
+}
+
+/// Like [`choose`], with another member as the first choice.
+pub(crate) fn choose_near(
+    view: &StateView,
+    project: &ProjectName,
+    target: &Target,
+    near: NodeId,
+) -> Result<NodeId, Error> {
+    let groups = view.projects.get(project).and_then(restriction::groups);
     let able = view.members.values().filter(|member| view.online(member.id) && takes(member, target, groups.as_ref()));
     let able: Vec<NodeId> = able.map(|member| member.id).collect();
     let nobody =
         || Error::Refused("no member that is online may host the instance: choose another with --target".into());
-    able.iter().find(|member| **member == call.me()).or(able.first()).copied().ok_or_else(nobody)
+    able.iter().find(|member| **member == near).or(able.first()).copied().ok_or_else(nobody)
 }
 
 fn takes(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {

@@ -6,7 +6,7 @@ use basalt_model::{Mac, PoolName, ProfileName, ProjectName, StateView, device};
 use basalt_types::Map;
 use uuid::Uuid;
 
-use crate::instance::{adapt, address, volatile};
+use crate::instance::{adapt, address, protection, set_aside, volatile};
 use crate::spec;
 
 /// Configuration in a backup file, of the instance or of a snapshot.
@@ -16,6 +16,7 @@ pub(crate) struct Foreign<'a> {
     pub(crate) description: &'a str,
     pub(crate) ephemeral: bool,
     pub(crate) config: &'a Map,
+    pub(crate) expanded_config: &'a Map,
     pub(crate) devices: &'a Devices,
     pub(crate) expanded_devices: &'a Devices,
     pub(crate) profiles: &'a [String],
@@ -54,19 +55,40 @@ impl Place<'_> {
         };
         for (name, properties) in foreign.devices.iter().filter(|(_, properties)| !is_root(properties)) {
             let one = Devices::from([(name.clone(), properties.clone())]);
-            match spec::devices(self.view, one, &Devices::new()) {
-                Err(why) => left_out.push(why.to_string()),
+            let why = match spec::devices(self.view, one, &Devices::new()) {
+                Err(why) => why.to_string(),
                 Ok(checked) => match unsupported(&spec, &checked) {
-                    Some(why) => left_out.push(format!("devices.{name}.{}: {}", why.key, why.why)),
-                    None => spec.devices.extend(checked),
+                    Some(why) => format!("devices.{name}.{}: {}", why.key, why.why),
+                    None => {
+                        spec.devices.extend(checked);
+                        continue;
+                    }
                 },
-            }
+            };
+            left_out.push(why);
+            set_aside::device(self.view, self.project, &mut spec, name, properties);
         }
+        self.keep_protection(&mut spec, foreign, &mut left_out);
         let lost = adapt::lost_devices(self.view, self.project, &spec);
-        spec.devices.retain(|name, _| !lost.contains_key(name));
+        set_aside::devices(self.view, self.project, &mut spec, lost.keys());
         left_out.extend(adapt::reported(&[], &lost));
         self.add_root(&mut spec, foreign, &mut left_out);
         Translated { spec, left_out }
+    }
+
+    /// Sets what the instance had from its profiles and would lose with those of this cluster.
+    fn keep_protection(&self, spec: &mut Spec, foreign: &Foreign<'_>, left_out: &mut Vec<String>) {
+        let own = spec.devices.clone();
+        protection::keep_filters(self.view, self.project, spec, foreign.expanded_devices);
+        protection::keep_security(self.view, self.project, spec, foreign.expanded_config);
+        let mut added = spec.devices.clone();
+        added.retain(|name, _| !own.contains_key(name));
+        for (name, properties) in added {
+            if let Err(why) = spec::devices(self.view, [(name.clone(), properties.clone())].into(), &Devices::new()) {
+                left_out.push(why.to_string());
+                set_aside::device(self.view, self.project, spec, &name, &properties);
+            }
+        }
     }
 
     /// Keeps what all members accept. Volatile keys were set by the other server, except for those of the image.
@@ -129,16 +151,16 @@ impl Place<'_> {
         let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
         let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
         volatile::identify(&mut spec.config);
+        let taken = address::taken(self.view, self.project, &spec.devices);
+        address::leave_out(&mut spec.devices, &taken, &Devices::new());
         if renamed || is_here(self.view, foreign.config) {
-            let taken = address::taken(self.view, self.project, &spec.devices);
-            address::leave_out(&mut spec.devices, &taken, &Devices::new());
             return address::reported(&taken);
         }
         for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
             spec.config.insert(key.to_owned(), text(key).to_owned());
         }
         spec.config.extend(macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
-        Vec::new()
+        address::reported(&taken)
     }
 }
 
@@ -218,6 +240,7 @@ mod tests {
             description: "d",
             ephemeral: false,
             config: &config,
+            expanded_config: &config,
             devices: &devices,
             expanded_devices: &Devices::new(),
             profiles: &profiles,
@@ -262,6 +285,7 @@ mod tests {
             description: "",
             ephemeral: false,
             config: &none,
+            expanded_config: &none,
             devices: &Devices::new(),
             expanded_devices: &devices,
             profiles: &profiles,

@@ -13,9 +13,7 @@ pub(super) const WITHOUT_VOLUMES: &str = "basalt import --without-volumes";
 /// list, and returned as left out.
 pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> Result<Vec<String>, Error> {
     if files.is_empty() {
-        let left_out = |AttachedVolume { pool, name, .. }| {
-            format!("the exported data of storage volume {pool}/{name}, which only `basalt import FILE` reads")
-        };
+        let left_out = |AttachedVolume { pool, name, .. }| format!("the exported data of storage volume {pool}/{name}");
         return Ok(index.volumes.drain(..).map(left_out).collect());
     }
     if !files.iter().map(|file| &file.index().backup_id).eq(index.volumes.iter().map(|volume| &volume.id)) {

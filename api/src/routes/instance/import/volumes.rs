@@ -12,10 +12,13 @@ use crate::routes::peek;
 pub(super) async fn member(
     call: &HttpCall,
     project: &ProjectName,
-    has_volumes: bool,
+    has_files: bool,
+    without_volumes: bool,
 ) -> Result<Option<MemberName>, Error> {
     if call.view.members.len() < 2 || call.view.volumes.is_empty() {
         return Ok(None);
     }
-    Ok(peek::index(call).await?.and_then(|index| with_volumes(&call.view, project, (&index, has_volumes), call.me())))
+    let Some(index) = peek::index(call).await? else { return Ok(None) };
+    let has_volumes = has_files || !(without_volumes || index.enclosed.is_empty());
+    Ok(with_volumes(&call.view, project, (&index, has_volumes), call.me()))
 }

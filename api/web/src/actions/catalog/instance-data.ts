@@ -74,7 +74,7 @@ export const exportInstance = action({
   need: "protect",
   initial: () => ({ snapshots: true }),
   fields: () => [{ name: "snapshots", label: "Include the snapshots" }],
-  confirm: () => ({ text: "The backup file can be downloaded for one day. It does not contain attached volumes." }),
+  confirm: () => ({ text: "The backup file can be downloaded for one day. It contains the attached volumes." }),
   request: ({ name, project }, { snapshots }) =>
     request(
       "post",

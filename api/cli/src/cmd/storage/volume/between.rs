@@ -6,6 +6,7 @@ use basalt_types::operation::Operation;
 use basalt_types::volume::{Change, Post, SnapshotChange, Source, Target, Volume};
 
 use super::location::{Members, Place};
+use crate::cmd::file_transfer::{FileTransfer, Route};
 use crate::cmd::remote_copy;
 use crate::context::Context;
 use crate::target::split;
@@ -38,10 +39,34 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
     if let Some(user) = volume.used_by.first() {
         bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
     }
-    Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
+    let (there, pool) = target(context, &to, members)?;
+    if volume.content_type == "filesystem" && Route::between(&from, &there).await? != Route::Direct {
+        let transfer = FileTransfer {
+            from: &from,
+            source: path.clone(),
+            to: &there,
+            collection: Path::volumes(pool),
+            name: &to.name,
+            pool: None,
+            without_snapshots: false,
+        };
+        Box::pin(transfer.run(context)).await?;
+    } else {
+        Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
+    }
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
     deleted.with_context(|| format!("{} is complete, but {} still exists", shown(&to), shown(&source)))?;
     context.say(format!("Moved {} to {}", shown(&source), shown(&to)))
+}
+
+/// Returns the client for the new volume, and its pool.
+fn target<'a>(context: &Context, to: &'a Place, members: &Members) -> Result<(Client, &'a str)> {
+    let (there, pool) = remote_copy::place(context, &to.pool)?;
+    let there = there.at(members.destination_target.as_deref());
+    match &members.target_project {
+        Some(project) => Ok((there.in_project(Some(project)), pool)),
+        None => Ok((there, pool)),
+    }
 }
 
 /// A volume as the user names it: the pool has the remote.
@@ -58,12 +83,7 @@ async fn send(
     how: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
-    let (there, pool) = remote_copy::place(context, &to.pool)?;
-    let there = there.at(members.destination_target.as_deref());
-    let there = match &members.target_project {
-        Some(project) => there.in_project(Some(project)),
-        None => there,
-    };
+    let (there, pool) = target(context, to, members)?;
     let mut config = volume.config;
     config.retain(|key, _| !key.starts_with(VOLATILE));
     let (volume_only, name, pool) = (how.volume_only, to.name.clone(), pool.to_owned());

@@ -1,26 +1,28 @@
 //! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
-//! of a backup file: what this cluster does not have is omitted, with a warning.
+//! of a backup file: what this cluster does not have is set aside, or makes it refuse a move.
 
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Devices, Instance, Intent, Kind, Run, Spec};
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{
-    ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
-    device, keys,
+    ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, device, keys,
 };
 use basalt_port::migration::{Incoming, Offered, PayloadKind};
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::instance as wire;
 
+use crate::backup::reported;
 use crate::call::Call;
 use crate::error::Error;
+use crate::instance::import::Purpose;
 use crate::instance::migrate::send;
+use crate::instance::shared_volumes::SourceLocation;
 use crate::instance::{
     address, delete, import, new_instance, refresh, refresh_config, shared_volumes, size, stopped, volatile,
 };
-use crate::migration::is_same;
 use crate::migration::receive::{self, Begun, Delivery};
+use crate::migration::{compare_snapshots, is_same};
 use crate::operation::{Handle, New};
 use crate::{instance_resource, spec, wait};
 
@@ -77,7 +79,16 @@ impl ReceiveRequest {
             body.architecture
         };
         let target = new_instance::target(call, &project)?;
-        let place = import::ImportOptions { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
+        // Clients send the identity of the source only for a move or a refresh.
+        let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
+        let place = import::ImportOptions {
+            project,
+            target,
+            name: name.to_string(),
+            pool: pool.unwrap_or_default(),
+            purpose: if is_move { Purpose::Move } else { Purpose::Copy },
+            share_disks: body.source.share_disks,
+        };
         let config = wire::Instance {
             name: name.to_string(),
             description: body.description,
@@ -110,20 +121,27 @@ impl ReceiveRequest {
         }
     }
 
-    /// Returns the command that makes the records. `known` describes the `chosen` snapshots.
+    /// Returns the command that makes the records. `known` describes the source and the `chosen` snapshots.
     fn command(
         &self,
         call: &Call,
-        known: Vec<wire::Snapshot>,
+        known: Config,
         (chosen, obsolete): (Vec<Offered>, Vec<SnapshotId>),
     ) -> Result<(Command, Begun<Record>), Error> {
+        let mut container = self.config.clone();
+        if let Some(source) = known.container {
+            // Only the source knows the filters that the instance has from its profiles.
+            container.expanded_config = source.expanded_config;
+            container.expanded_devices = source.expanded_devices;
+            container.expanded_devices.retain(|_, properties| keys::disk::TYPE.of(properties).is_none());
+        }
         let index = Index {
             kind: self.config.kind.clone(),
             snapshots: chosen.iter().map(|offered| offered.name.clone()).collect(),
-            config: Config { container: Some(self.config.clone()), snapshots: known, ..Config::default() },
+            config: Config { container: Some(container), snapshots: known.snapshots, ..Config::default() },
             ..Index::default()
         };
-        let (mut instance, mut snapshots, mut warnings) = import::record(call, self.place.clone(), &index)?;
+        let (mut instance, mut snapshots, left_out) = import::record(call, &self.place, &index)?;
         for (snapshot, offered) in snapshots.iter_mut().zip(&chosen) {
             // A later refresh compares the times.
             if !same(offered, snapshot) {
@@ -133,6 +151,7 @@ impl ReceiveRequest {
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
         let old = self.old.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
         let checksum = self.checksum.clone().map(|sum| (keys::instance::VOLATILE_REFRESH_SOURCE.to_string(), sum));
+        let mut warnings;
         let (id, refresh, command) = match old {
             Some(old) => {
                 delete::may_be_replaced(call, old)?;
@@ -140,16 +159,28 @@ impl ReceiveRequest {
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }
+                if !self.place.share_disks {
+                    // The instance itself may have been given a path on request, which `keep_own` considers.
+                    shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
+                }
                 address::keep_own(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
                 let mut wanted = refresh_config::wanted(&call.view, old, instance.spec);
                 wanted.config.extend(checksum);
-                warnings.extend(shared_volumes::keep_own(&call.view, old, &mut wanted, |_| false));
+                warnings = reported(left_out);
+                let shares = self.place.share_disks;
+                warnings.extend(shared_volumes::keep_own(
+                    &call.view,
+                    old,
+                    &mut wanted,
+                    SourceLocation::OtherServer,
+                    |_| shares,
+                ));
                 warnings.extend(refresh_config::lost(old, &wanted));
                 (id, Some((request, wanted)), InstanceCommand::Receive { id, request, snapshots, obsolete })
             }
             None => {
                 instance.spec.config.extend(checksum);
-                warnings.extend(shared_volumes::warnings(&call.view, &instance));
+                warnings = import::fit(&call.view, &self.place, &mut instance, &mut snapshots, left_out)?;
                 let intent = if self.start { Intent::Running } else { Intent::Stopped };
                 let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
@@ -178,7 +209,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
     }
 
     fn check(&self, call: &Call) -> Result<(), Error> {
-        let (command, _) = self.command(call, Vec::new(), Default::default())?;
+        let (command, _) = self.command(call, Config::default(), Default::default())?;
         self.at_rest(call, &command)?;
         Ok(ClusterState::clone(&call.view).apply(&command)?)
     }
@@ -188,14 +219,17 @@ impl receive::ReceiveRequest for ReceiveRequest {
         let (chosen, obsolete) = match &self.old {
             _ if self.alone => Default::default(),
             None => (offered, Vec::new()),
-            Some(old) => {
-                let held: Vec<&Snapshot> = call.view.snapshots_of(old.id).filter(|held| held.is_ready()).collect();
-                differences(offered, &held, self.exclude_older)
-            }
+            Some(old) => compare_snapshots(offered, call.view.snapshots_of_any(old.id.into()), self.exclude_older),
         };
         let names: Vec<String> = chosen.iter().map(|offered| offered.name.clone()).collect();
         let found = incoming.choose(&names, self.old.is_some()).await?;
-        let (command, begun) = self.command(call, found.snapshots, (chosen, obsolete))?;
+        let has_files = self.payload_kind == PayloadKind::Container;
+        if self.place.purpose == Purpose::Move && has_files && !incoming.keeps_hard_links() {
+            let why = "LXD and Incus send no hard links or ACLs in this kind of move, so nothing was changed. Move the \
+                       container with `basalt move`, or export and import it";
+            return Err(Error::Refused(why.into()));
+        }
+        let (command, begun) = self.command(call, found, (chosen, obsolete))?;
         self.at_rest(call, &command)?;
         if let Some(((_, wanted), old)) = begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id)) {
             // A refresh that is refused must not change the size.
@@ -243,22 +277,10 @@ fn same(offered: &Offered, held: &Snapshot) -> bool {
     is_same(offered, held.name.as_str(), held.created_at)
 }
 
-/// Returns the snapshots that are missing here, and those here that the other server does not have any more.
-fn differences(offered: Vec<Offered>, held: &[&Snapshot], exclude_older: bool) -> (Vec<Offered>, Vec<SnapshotId>) {
-    let is_offered = |held: &&Snapshot| offered.iter().any(|offered| same(offered, held));
-    let (common, obsolete): (Vec<&Snapshot>, Vec<&Snapshot>) = held.iter().copied().partition(is_offered);
-    let newest = common.iter().map(|held| held.created_at).max().filter(|_| exclude_older);
-    let is_missing = |offered: &Offered| {
-        let is_newer = |newest| offered.created_at == Timestamp::NEVER || offered.created_at > newest;
-        !common.iter().any(|held| same(offered, held)) && newest.is_none_or(is_newer)
-    };
-    (offered.into_iter().filter(is_missing).collect(), obsolete.iter().map(|held| held.id).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use basalt_model::snapshot::Stage;
-    use basalt_model::{SnapshotName, testing};
+    use basalt_model::{SnapshotName, Timestamp, testing};
 
     use super::*;
 
@@ -279,7 +301,11 @@ mod tests {
         let offered = [("s0", 1), ("s1", 2), ("s2", 4), ("s3", 5)];
         for (exclude_older, expected) in [(false, &["s0", "s2", "s3"][..]), (true, &["s2", "s3"][..])] {
             let offered = offered.map(|(name, at)| Offered { name: name.into(), created_at: second(at) });
-            let (missing, obsolete) = differences(offered.into(), &held.each_ref(), exclude_older);
+            let (missing, obsolete) = compare_snapshots(
+                offered.into(),
+                held.iter().map(|one| one as &basalt_model::snapshot::AnySnapshot),
+                exclude_older,
+            );
             let missing: Vec<&str> = missing.iter().map(|offered| offered.name.as_str()).collect();
             assert_eq!((missing.as_slice(), obsolete), (expected, vec![held[1].id, held[2].id]));
         }

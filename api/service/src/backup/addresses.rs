@@ -1,0 +1,45 @@
+//! The IPv4 addresses that networks have assigned to an instance. Forwards, ACLs and DNS records refer to them.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use basalt_model::command::{Allocation, NetworkCommand};
+use basalt_model::instance::Instance;
+use basalt_model::network::port;
+use basalt_model::{Command, InstanceId, StateView};
+
+use crate::call::Call;
+
+/// Addresses by the name of their interface.
+pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
+
+/// Returns the addresses of an instance that its configuration does not fix.
+pub(super) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
+    let ports = port::addressed(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
+    ports.filter_map(|port| Some((port.device, port.address?.ipv4?))).collect()
+}
+
+/// Gives a restored instance the `saved` addresses that are free. Returns a warning for each of the others.
+pub(super) async fn reassign(call: &Call, id: InstanceId, saved: &Addresses) -> Vec<String> {
+    let view = call.latest();
+    let Some(instance) = view.instances.get(&id) else { return Vec::new() };
+    let mut allocations = Vec::new();
+    for port in port::addressed(&view, instance) {
+        let Some(&address) = saved.get(&port.device) else { continue };
+        if port.fixed.0.is_some() || port.filter.no_ipv4 || port.addresses().0 == Some(address) {
+            continue;
+        }
+        let ipv6 = port.address.and_then(|held| held.ipv6);
+        let allocation =
+            Allocation { instance: id, device: port.device, network: port.network.id(), ipv4: Some(address), ipv6 };
+        allocations.push((address, allocation));
+    }
+    let mut warnings = Vec::new();
+    for (address, allocation) in allocations {
+        let device = allocation.device.clone();
+        if call.propose(Command::Network(NetworkCommand::Allocate { addresses: vec![allocation] })).await.is_err() {
+            warnings.push(format!("interface {device} has a new address, as {address} is not available"));
+        }
+    }
+    warnings
+}

@@ -1,0 +1,318 @@
+//! Gives the copy of an instance its own copies of the storage volumes that it can write to.
+//!
+//! ```text
+//!  check everything on a copy of the state --> snapshot, if a guest runs --> copy each volume, marked --> copy the instance
+//! ```
+//! As in a restore, the complete instance removes the marks. After a failure, the volumes are deleted. After a crash,
+//! this member, which owns them, deletes the marked ones when it starts again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
+use basalt_model::instance::{Instance, Origin};
+use basalt_model::keys::disk;
+use basalt_model::keys::volume::VOLATILE_RESTORES;
+use basalt_model::snapshot::{Snapshot, VolumeSpec};
+use basalt_model::volume::{self, Content, CustomVolume, Report};
+use basalt_model::{
+    ClusterState, Command, InstanceId, NodeId, PoolName, SnapshotId, SnapshotName, StateView, Timestamp, VolumeId,
+    device,
+};
+use basalt_port::clock;
+use basalt_types::instance::{Post, Source};
+
+use super::import::{new_volumes, owner};
+use super::{copy, set_aside, shared_volumes};
+use crate::backup::{ended, reported};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::Handle;
+use crate::outcome::Effect;
+use crate::volume::{config, copy as volume_copy, record};
+use crate::{host_access, volume_resource, wait};
+
+/// Time after which the cluster deletes the temporary snapshots of a copy that a crash has interrupted. They cannot be
+/// deleted while a copy reads them.
+const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+struct NewVolume {
+    source: VolumeId,
+    record: CustomVolume,
+    snapshots: Vec<Snapshot<VolumeSpec>>,
+}
+
+/// The volumes that a copy will get.
+pub(super) struct VolumeCopies {
+    source: Instance,
+    volumes: Vec<NewVolume>,
+    /// The state in which the volumes already exist.
+    pub(super) preview: StateView,
+    pub(super) warnings: Vec<String>,
+}
+
+impl VolumeCopies {
+    /// Takes the writable disks of its source from a new instance, and makes its devices refer to new volumes. Nothing
+    /// is changed in the cluster. `None` if the request is not for a copy, or asks to share the disks.
+    ///
+    /// # Errors
+    /// A volume cannot be copied, or the request belongs to the member that will own the volumes.
+    pub(super) fn plan(call: &Call, instance: &mut Instance, body: &Post) -> Result<Option<Self>, Error> {
+        if body.source.kind != "copy" || body.source.share_disks {
+            return Ok(None);
+        }
+        let view = &call.view;
+        let (source, point, spec) = copy::source(call, &instance.project, body)?;
+        let original = Instance { spec, ..source.clone() };
+        let mut warnings = Vec::new();
+        let their_paths = shared_volumes::host_paths(view, &original);
+        for (name, path) in shared_volumes::host_paths(view, instance) {
+            if their_paths.iter().any(|(_, theirs)| *theirs == path) {
+                set_aside::detach(view, &instance.project, &mut instance.spec, &name);
+                warnings.push(shared_volumes::path_of_original(&name, &path));
+            }
+        }
+        let mut planned =
+            VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: reported(warnings) };
+        let devices = view.expanded_devices(&instance.project, &instance.spec);
+        for volume in view.volumes_of(&original) {
+            let mut users = devices.clone();
+            users.retain(|_, properties| device::is_volume(properties, &volume.pool, &volume.name));
+            if volume.content == Content::Iso || users.values().all(|user| disk::READONLY.of(user)) {
+                continue;
+            }
+            let new = planned.add(call, instance, volume, point, &body.source)?;
+            for (name, mut properties) in users {
+                device::set_volume(&mut properties, &new.pool, &new.name);
+                // This overrides a device of a profile, which refers to the original.
+                instance.spec.devices.insert(name, properties);
+            }
+        }
+        if let Some(first) = planned.volumes.first() {
+            call.on(first.record.owner)?;
+            planned.assume(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
+        }
+        Ok(Some(planned))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.volumes.is_empty()
+    }
+
+    fn add(
+        &mut self,
+        call: &Call,
+        instance: &Instance,
+        source: &CustomVolume,
+        instance_point: Option<SnapshotId>,
+        wanted: &Source,
+    ) -> Result<CustomVolume, Error> {
+        let view = &call.view;
+        host_access::check_volume(&call.who, view, source)?;
+        refuse(wait::lost_owner(view, source.id))?;
+        let pool = self.pool(instance, source);
+        let keeps_name = view.volume_project(&instance.project) != source.project;
+        let name = new_volumes::free_name(
+            &self.preview,
+            &pool,
+            &instance.project,
+            instance.name.as_str(),
+            source.name.as_str(),
+            keeps_name,
+        )?;
+        let mut config = config::copied(view, source, Default::default())?;
+        config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
+        let blank = record::record(call, (&pool, name.as_str()), (source.content, volume::Origin::Empty), config)?;
+        let is_alone = instance_point.is_some() || wanted.instance_only || wanted.container_only;
+        let snapshots = if is_alone { Vec::new() } else { volume_copy::copied(view, source, blank.id) };
+        let point = instance_point.and_then(|point| self.taken_with(view, point, source.id));
+        let (copy, snapshots) = volume_copy::plan(source.id, point, snapshots);
+        let record = CustomVolume {
+            origin: volume::Origin::Copy(Box::new(copy)),
+            description: source.description.clone(),
+            owner: self.owner(call, instance, source)?,
+            ..blank
+        };
+        let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
+        self.assume(&Command::Volume(create)).map_err(|error| failed(source, &error))?;
+        let ready = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
+        self.assume(&Command::Volume(ready))?;
+        self.warnings.push(format!("storage volume {}/{} is being copied to {pool}/{name}", source.pool, source.name));
+        self.volumes.push(NewVolume { source: source.id, record: record.clone(), snapshots });
+        Ok(record)
+    }
+
+    /// Returns the pool of the copy's root disk if the request has chosen another one, or else that of the volume.
+    fn pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
+        let of_source = self.preview.root_pool(&self.source.project, &self.source.spec);
+        match self.preview.root_pool(&instance.project, &instance.spec) {
+            Some(pool) if of_source.as_ref() != Some(&pool) => pool,
+            Some(_) | None => volume.pool.clone(),
+        }
+    }
+
+    /// Returns the member of the new volumes, which the instance follows.
+    fn owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
+        match self.volumes.first() {
+            Some(first) => Ok(first.record.owner),
+            None => owner::choose_near(&call.view, &instance.project, &instance.target, volume.owner),
+        }
+    }
+
+    /// Returns the snapshot of a volume that was taken together with a snapshot of the source.
+    fn taken_with(&self, view: &StateView, point: SnapshotId, volume: VolumeId) -> Option<SnapshotId> {
+        let time = view.snapshots.get(&(self.source.id, point))?.created_at;
+        let mut snapshots = view.snapshots_of_volume(volume);
+        snapshots.find(|snapshot| snapshot.is_ready() && snapshot.created_at == time).map(|snapshot| snapshot.id)
+    }
+
+    fn assume(&mut self, command: &Command) -> Result<(), Error> {
+        self.preview.check_new_snapshots(command).map_err(Error::Forbidden)?;
+        let mut state = ClusterState::clone(&self.preview);
+        state.apply(command)?;
+        self.preview = StateView::new(self.preview.version, Arc::new(state));
+        Ok(())
+    }
+
+    /// Copies the volumes and then the instance, or nothing.
+    pub(super) async fn run(mut self, call: &Call, mut instance: Instance, handle: &Handle) -> Result<(), Error> {
+        let mut temporary = Vec::new();
+        let mut begun = Vec::new();
+        let copied = async {
+            self.fix_moment(call, &mut instance, &mut temporary).await?;
+            for NewVolume { source, record, snapshots } in &self.volumes {
+                let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
+                let made = async {
+                    call.propose(Command::Volume(create)).await?;
+                    begun.push(record.id);
+                    wait::volume::made(&call.tasks, record.id, handle).await
+                };
+                made.await.map_err(|error| match call.view.volumes.get(source) {
+                    Some(source) => failed(source, &error),
+                    None => error,
+                })?;
+            }
+            call.propose(Command::Instance(InstanceCommand::Create(Box::new(instance.clone())))).await?;
+            wait::created(&call.tasks, instance.id, handle).await
+        };
+        let copied = Box::pin(copied).await;
+        for (volume, snapshot) in temporary {
+            delete_snapshot(call, volume, snapshot).await;
+        }
+        match copied {
+            // An instance that only failed to start is kept.
+            Err(error) if !call.latest().instances.get(&instance.id).is_some_and(Instance::made) => {
+                Err(new_volumes::undo(call, &begun, error).await)
+            }
+            outcome => {
+                for NewVolume { record, .. } in &self.volumes {
+                    call.happened("storage-volume-created", volume_resource::url(record), Some(&record.project));
+                }
+                outcome
+            }
+        }
+    }
+
+    /// Makes all copies read snapshots of one moment, if a guest may write meanwhile. Adds the snapshots to `temporary`.
+    async fn fix_moment(
+        &mut self,
+        call: &Call,
+        instance: &mut Instance,
+        temporary: &mut Vec<(VolumeId, SnapshotId)>,
+    ) -> Result<(), Error> {
+        let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
+        let is_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
+        if copy.point.is_some() || !is_written || call.view.saved_volumes(&self.source).is_empty() {
+            return Ok(());
+        }
+        let id = SnapshotId(uuid::Uuid::now_v7());
+        let name = SnapshotName::new(format!("copy-{}", id.0.simple())).map_err(|why| Error::invalid("name", why))?;
+        let at = clock::now();
+        let expires_at = Timestamp(at.0 + SNAPSHOT_LIFETIME.as_secs() * 1_000_000);
+        let create = SnapshotCommand::CreateWithVolumes { instance: self.source.id, id, name, at, expires_at };
+        // A project that blocks snapshots may still copy: it does not keep these.
+        call.tasks.propose(Command::Snapshot(create)).await?;
+        wait::snapshot::taken(&call.tasks, self.source.id.into(), id).await?;
+        temporary.push((self.source.id.into(), id));
+        copy.point = Some(id);
+        let view = call.latest();
+        for volume in call.view.volumes_of(&self.source) {
+            let Some(point) = self.taken_with(&view, id, volume.id) else { continue };
+            temporary.push((volume.id, point));
+            let new = self.volumes.iter_mut().find(|new| new.source == volume.id);
+            if let Some(volume::Origin::Copy(copy)) = new.map(|new| &mut new.record.origin) {
+                copy.point = Some(point);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
+    let Some(delete) = call.latest().volume(volume).map(|volume| volume.delete_snapshot(snapshot)) else { return };
+    let deleted = async {
+        call.tasks.propose(delete).await?;
+        wait::snapshot::gone(&call.tasks, volume, snapshot).await
+    };
+    if let Err(error) = deleted.await {
+        tracing::warn!(%volume, %snapshot, %error, "cannot delete the temporary snapshot of a copy; it will expire");
+    }
+}
+
+fn failed(volume: &CustomVolume, error: &Error) -> Error {
+    let CustomVolume { pool, name, .. } = volume;
+    Error::Refused(format!(
+        "cannot copy storage volume {pool}/{name}: {error} (`--device DEVICE,type=none` copies the instance without it)"
+    ))
+}
+
+/// Refreshes the volumes that `copy` got as copies of those of `source`, unless another instance uses them too.
+pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, wanted: &Source) -> Result<(), Error> {
+    let view = call.latest();
+    let Some((source, copy)) = view.instances.get(&source).zip(view.instances.get(&copy)) else { return Ok(()) };
+    // The volumes of today do not belong to the root disk of a snapshot.
+    if wanted.source.contains('/') {
+        return Ok(());
+    }
+    let originals = view.volumes_of(source);
+    for own in view.volumes_of(copy) {
+        let volume::Origin::Copy(origin) = &own.origin else { continue };
+        let Some(original) = originals.iter().find(|original| original.id == origin.source) else { continue };
+        if view.instances_with(own).any(|user| user.id != copy.id) {
+            continue;
+        }
+        let member = |volume: &CustomVolume| view.members.get(&volume.owner).map(|member| member.name.to_string());
+        let body = basalt_types::volume::Post {
+            name: own.name.to_string(),
+            source: basalt_types::volume::Source {
+                name: original.name.to_string(),
+                pool: original.pool.to_string(),
+                project: source.project.to_string(),
+                location: member(original).unwrap_or_default(),
+                refresh: true,
+                refresh_exclude_older: wanted.refresh_exclude_older,
+                volume_only: wanted.instance_only || wanted.container_only,
+                ..Default::default()
+            },
+            ..Default::default()
+        };
+        let mut request = Call { view: call.latest(), ..call.clone() };
+        request.parameters.target = member(own);
+        let pool = call.pool(own.pool.as_str())?;
+        let refreshed = match Box::pin(volume_copy::post(request, &pool, body)).await.map(|done| done.effect) {
+            Ok(Effect::Started(operation)) => {
+                let operation = ended(call, *operation).await;
+                if operation.succeeded() { Ok(()) } else { Err(Error::Refused(operation.err)) }
+            }
+            Ok(Effect::Completed | Effect::Created(_)) => Ok(()),
+            Err(error) => Err(error),
+        };
+        if let Err(why) = refreshed {
+            let CustomVolume { pool, name, .. } = own;
+            return Err(Error::Refused(format!(
+                "the root disk is refreshed, but storage volume {pool}/{name} is not: {why}. Repeat the refresh"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Connects the interfaces that a restore has set aside, once their network or ACL exists.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::keys::disk;
+use basalt_model::{Command, InstanceId};
+use basalt_types::{Devices, Map};
+
+use super::set_aside::{MARKER, with_type};
+use super::volatile;
+use crate::call::Call;
+use crate::error::Error;
+use crate::spec;
+
+/// Connects the interfaces that fit now. Returns a warning for each of the others.
+pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> {
+    let mut warnings = Vec::new();
+    // Saved memory depends on the devices that the guest had.
+    if instance.spec.saved_memory().is_some() {
+        return warnings;
+    }
+    for name in instance.spec.devices.keys() {
+        if settings(&instance.spec, name).is_some()
+            && let Err(why) = connect(call, instance.id, name).await
+        {
+            warnings.push(format!("interface {name} stays disconnected: {why}"));
+        }
+    }
+    warnings
+}
+
+/// Returns the interface that a device stands for, if it was set aside.
+fn settings(spec: &Spec, name: &str) -> Option<Map> {
+    let mut properties = spec.devices.get(name).filter(|device| disk::TYPE.text(device) == Some("none"))?.clone();
+    properties.remove(MARKER)?;
+    Some(with_type(properties, "nic"))
+}
+
+async fn connect(call: &Call, id: InstanceId, name: &str) -> Result<(), Error> {
+    let view = call.latest();
+    let Some(present) = view.instances.get(&id) else { return Ok(()) };
+    let Some(properties) = settings(&present.spec, name) else { return Ok(()) };
+    let interface = spec::devices(&view, [(name.to_owned(), properties)].into(), &Devices::new())?;
+    // Anybody who may edit the instance can write the marker, and an administrator may be the one who starts it.
+    if let Some(setting) = view.host_access(&present.project, &Map::new(), &interface) {
+        return Err(Error::Refused(format!("{setting} gives access to the host: set its type to nic by hand")));
+    }
+    let mut changed = present.spec.clone();
+    changed.devices.extend(interface);
+    let changed = spec::complete(&view, &present.project, changed, Some(&present.spec))?;
+    let spec = Box::new(volatile::without_present(&present.spec, changed));
+    let update = InstanceCommand::UpdateSpec { id, expect: Some(present.generation), spec };
+    call.propose(Command::Instance(update)).await?;
+    call.happened_to("instance-updated", present);
+    Ok(())
+}

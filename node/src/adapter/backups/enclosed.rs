@@ -1,0 +1,116 @@
+//! The files of an instance's storage volumes, which its own backup file encloses before its root disk.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use basalt_backup::archive;
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Backups, Export, Growth};
+use basalt_port::volumes::IncomingVolume;
+use basalt_step::port_error::error;
+use basalt_types::backup_file::Index;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::io::{AsyncWriteExt, DuplexStream};
+
+/// Bytes between the enclosing file and the reader of an enclosed one.
+const BUFFER: usize = 1 << 20;
+
+/// Returns the pieces of the files, each with the number of its file. A file is begun when the one before is complete.
+pub(super) fn pieces(backups: Arc<dyn Backups>, files: Vec<Export>) -> BoxStream<'static, io::Result<(usize, Bytes)>> {
+    let begun = stream::iter(files.into_iter().enumerate()).then(move |(number, export)| {
+        let backups = Arc::clone(&backups);
+        async move {
+            let name = format!("{}/{}", export.pool, export.index.name);
+            let failed = move |why: String| io::Error::other(format!("storage volume {name}: {why}"));
+            let pieces = backups.export(export).await.map_err(|why| failed(why.to_string()))?;
+            let numbered = pieces.map_ok(move |bytes| (number, bytes));
+            io::Result::Ok(numbered.map_err(move |why| failed(why.to_string())))
+        }
+    });
+    begun.try_flatten().boxed()
+}
+
+/// A file that is being received, from which the enclosed files and the instance are read in turn.
+#[derive(Debug, Clone)]
+pub(super) struct SharedFile(Arc<Mutex<Option<archive::BackupFile>>>);
+
+impl SharedFile {
+    pub(super) fn new(file: archive::BackupFile) -> Self {
+        SharedFile(Arc::new(Mutex::new(Some(file))))
+    }
+
+    pub(super) fn take(&self) -> Result<archive::BackupFile, PortError> {
+        let file = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        file.ok_or_else(|| PortError::Invalid("the backup file is damaged within one of its storage volumes".into()))
+    }
+
+    /// Writes the enclosed file with this number to `out`, until it ends or its reader is gone.
+    async fn unpack(&self, number: usize, mut out: DuplexStream) -> Result<(), PortError> {
+        let mut file = self.take()?;
+        loop {
+            let (rest, piece) = file.enclosed_piece(number).await.map_err(error)?;
+            file = rest;
+            let Some(piece) = piece else { break };
+            if out.write_all(&piece).await.is_err() {
+                break;
+            }
+        }
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(file);
+        Ok(())
+    }
+}
+
+/// Returns the files that `index`, that of `file`, lists.
+pub(super) fn files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
+    let enclosed = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
+        Box::new(Enclosed { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
+    };
+    index.enclosed.iter().enumerate().map(enclosed).collect()
+}
+
+struct Enclosed {
+    backups: Arc<dyn Backups>,
+    file: SharedFile,
+    number: usize,
+    index: Index,
+}
+
+impl BackupFile for Enclosed {
+    fn index(&self) -> &Index {
+        &self.index
+    }
+
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
+        Box::new(Content { enclosed: *self, id, snapshots, growth })
+    }
+}
+
+struct Content {
+    enclosed: Enclosed,
+    id: VolumeId,
+    snapshots: Vec<SnapshotId>,
+    growth: Growth,
+}
+
+#[async_trait]
+impl IncomingVolume for Content {
+    async fn deliver(self: Box<Self>) -> Result<(), PortError> {
+        let Content { enclosed, id, snapshots, growth } = *self;
+        let Enclosed { backups, file, number, index } = enclosed;
+        let (out, input) = tokio::io::duplex(BUFFER);
+        let restore = async {
+            let opened = backups.open(Box::new(input)).await?;
+            // The records and their checks rest on the copy in the enclosing index.
+            if *opened.index() != index {
+                return Err(PortError::Invalid("its file differs from the index of the instance".into()));
+            }
+            opened.restore(id, snapshots, growth).deliver().await
+        };
+        let (unpacked, restored) = tokio::join!(file.unpack(number, out), restore);
+        unpacked.and(restored)
+    }
+}
