@@ -1,8 +1,10 @@
 //! Copies a whole tree, with shared blocks where the file system supports them (reflink), else in the kernel; holes
 //! stay.
 //!
-//! Owners, modes, times, hard links, attributes and special files are preserved. Nobody else uses the target meanwhile.
+//! Owners, modes, times, hard links, attributes, flags and special files are preserved. Nobody else uses the target meanwhile.
 //! The source may belong to a running guest: files that vanish or shrink are copied as far as they are found.
+
+pub(crate) mod mirror;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -12,15 +14,29 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{self, Gid, Mode, SeekFrom, Timespec, Timestamps, Uid, XattrFlags};
 
-use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, flags};
+
+/// The attribute that a host with SELinux lets nobody remove.
+pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 
 /// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id map of
 /// the tree. Entries of the root directory that `exclude` names are left out. `copied` is called with the size of each file.
 /// Blocks.
 pub fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
-    let (source, target) = (Tree::open(source)?, Tree::open(target)?);
-    Copy { source: &source, target: &target, linked: HashMap::new(), reflink: true, exclude }.run(copied)?;
-    let (from, to) = (source.node("")?, target.node("")?);
+    let source = Tree::open(source)?;
+    let target = Tree::open(target)?;
+    tree(&source, &target, exclude, copied)?;
+    copy_root(&source, &target)
+}
+
+/// Copies the entries of a tree into an empty one.
+pub(crate) fn tree(source: &Tree, target: &Tree, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+    Copy { source, target, linked: HashMap::new(), reflink: true, exclude }.run(copied)
+}
+
+fn copy_root(source: &Tree, target: &Tree) -> io::Result<()> {
+    let from = source.node("")?;
+    let to = target.node("")?;
     to.chown(from.attributes().uid, from.attributes().gid)?;
     to.chmod(from.attributes().mode)
 }
@@ -67,7 +83,9 @@ impl Copy<'_> {
         if found.links > 1
             && let Some(first) = self.linked.get(&found.identity)
         {
-            return self.target.hard_link(first, path);
+            let copy = self.target.node(first)?;
+            copy.force(|| self.target.hard_link(first, path))?;
+            return copy.set_flags(node.flags()?).map(drop);
         }
         match found.kind {
             NodeKind::File => self.file(path, node)?,
@@ -100,7 +118,12 @@ impl Copy<'_> {
             }
         }
         fs::fchmod(&to, Mode::from_raw_mode(found.mode))?;
-        Ok(fs::futimens(&to, &times(found))?)
+        fs::futimens(&to, &times(found))?;
+        let flags = flags::read(&from)?;
+        if !flags.is_empty() {
+            flags::write(&to, flags)?;
+        }
+        Ok(())
     }
 
     fn content(&mut self, from: &File, to: &File, size: u64) -> io::Result<()> {
@@ -137,7 +160,11 @@ pub(crate) fn next_data(file: &File, at: u64, size: u64) -> io::Result<Option<(u
         Err(Errno::INVAL | Errno::OPNOTSUPP) => return Ok(Some((at, size))),
         Err(error) => return Err(error.into()),
     };
-    let end = fs::seek(file, SeekFrom::Hole(start))?;
+    let end = match fs::seek(file, SeekFrom::Hole(start)) {
+        // The guest has just truncated the file.
+        Err(Errno::NXIO) => return Ok(None),
+        end => end?,
+    };
     Ok(Some((start, end.min(size))).filter(|(start, end)| start < end))
 }
 
@@ -175,7 +202,8 @@ fn copy_buffered(from: &File, to: &File, mut at: u64, end: u64) -> io::Result<()
     Ok(())
 }
 
-/// Copies the attributes of an entry. The owner first: changing it clears set-uid bits and capabilities.
+/// Copies the attributes of an entry. The owner first: changing it clears set-uid bits and capabilities. The flags last:
+/// they may forbid changes.
 pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     let found = from.attributes();
     to.chown(found.uid, found.gid)?;
@@ -187,7 +215,12 @@ pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     if found.kind != NodeKind::Symlink {
         to.chmod(found.mode)?;
     }
-    to.set_modified(found.modified)
+    to.set_modified(found.modified)?;
+    let flags = from.flags()?;
+    if !flags.is_empty() {
+        to.set_flags(flags)?;
+    }
+    Ok(())
 }
 
 fn times(found: &Attributes) -> Timestamps {

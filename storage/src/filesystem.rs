@@ -43,6 +43,11 @@ pub(crate) fn is_btrfs(path: &Path) -> io::Result<bool> {
     Ok(magic(path)? == BTRFS_MAGIC)
 }
 
+/// Whether an open file is on btrfs.
+pub(crate) fn is_on_btrfs(file: impl std::os::fd::AsFd) -> io::Result<bool> {
+    Ok(u64::try_from(fs::fstatfs(file)?.f_type) == Ok(BTRFS_MAGIC))
+}
+
 /// Whether direct I/O to `path` is safe. On a file system with data checksums, a buffer that a guest changes during the
 /// write can leave a block that cannot be read.
 pub(crate) fn suits_direct_io(path: &Path) -> io::Result<bool> {

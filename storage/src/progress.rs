@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct Progress {
     counters: Arc<(AtomicU64, AtomicU64)>,
     is_move: Arc<AtomicBool>,
+    flattened: Arc<AtomicU64>,
 }
 
 impl Progress {
@@ -16,13 +17,23 @@ impl Progress {
         Self::default()
     }
 
-    /// Marks the step as part of a move. Its source will be deleted, so it must fail rather than lose an ACL.
+    /// Marks the step as part of a move. Its source will be deleted, so it must fail rather than lose an attribute.
     pub fn mark_as_move(&self) {
         self.is_move.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_move(&self) -> bool {
         self.is_move.load(Ordering::Relaxed)
+    }
+
+    /// Records how many Btrfs subvolumes of one state have become plain directories.
+    pub fn note_flattened(&self, subvolumes: u64) {
+        self.flattened.fetch_max(subvolumes, Ordering::Relaxed);
+    }
+
+    /// The most subvolumes of any state that have become plain directories.
+    pub fn flattened(&self) -> u64 {
+        self.flattened.load(Ordering::Relaxed)
     }
 
     /// Sets the total number of bytes.

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A tree is sent with owners (the guest's own ids), modes with set-uid bits, times, hard links, holes, special files,
-//! ACLs, `user.*` attributes, file capabilities, and the attributes of overlay file systems, but without labels of the
-//! host's own security modules. Files next to the root are sent too, except the stamps of the old place.
+//! [extended attributes](is_sent_xattr), `chattr` flags and Btrfs subvolumes. Files next to the root are sent too, except the
+//! stamps of the old place.
 //!
 //! **Invariants.** A stream comes from another member but contains data from a guest, so nothing in it is trusted:
 //! [`block`] detects damage, [`record`] limits every length and name, and [`unpack`] creates entries through
@@ -30,11 +30,19 @@ use crate::Error;
 pub(crate) const STAMPS: [&str; 6] =
     ["volume.json", "snapshot.json", crate::RECORD, CHECKSUMS, crate::shift::FILES[0], crate::shift::FILES[1]];
 /// The last description of the volume: see [`delta::remember`].
-const CHECKSUMS: &str = "checksums.bin";
+pub(crate) const CHECKSUMS: &str = "checksums.bin";
 
-/// Whether an extended attribute is sent: those that only affect the guest, or overlay file systems that a guest
-/// mounts.
+/// Whether an extended attribute is sent. Left out are those that only mean something to one file system or host, and those
+/// by which the host's security modules grant rights to programs.
 pub fn is_sent_xattr(name: &[u8]) -> bool {
+    let is_reserved = name.starts_with(crate::properties::RESERVED) || name.starts_with(b"trusted.SGI_");
+    is_basic_xattr(name)
+        || name.starts_with(b"trusted.") && !is_reserved
+        || [crate::copy::SELINUX_LABEL.as_bytes(), b"security.NTACL", b"security.ima"].contains(&name)
+}
+
+/// Whether every release has sent an extended attribute, and no host adds it by itself.
+fn is_basic_xattr(name: &[u8]) -> bool {
     crate::image::pack::is_guest_xattr(name) || name.starts_with(b"trusted.overlay.")
 }
 

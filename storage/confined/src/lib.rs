@@ -10,6 +10,7 @@
 
 pub mod acl;
 mod chroot;
+pub mod flags;
 mod node;
 mod walk;
 
@@ -25,7 +26,7 @@ use rustix::fs::{self, AtFlags, Mode, OFlags, ResolveFlags};
 
 pub use chroot::{Chroot, Directory, Listing};
 pub use node::{Attributes, Node, NodeKind};
-pub use walk::{Entry, MAX_DEPTH, MAX_PATH, Visit};
+pub use walk::{Entry, MAX_DEPTH, MAX_PATH, Visit, check_depth};
 
 const RESOLVE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
@@ -217,6 +218,11 @@ impl Tree {
     /// The root as a regular descriptor, for operations that `O_PATH` ones do not support.
     pub fn reopen(&self) -> io::Result<OwnedFd> {
         self.resolve(Path::new(""), OFlags::DIRECTORY)
+    }
+
+    /// Opens a directory, only to inspect its entries by their plain names.
+    pub fn open_directory(&self, path: impl AsRef<Path>) -> io::Result<OwnedFd> {
+        self.resolve(path.as_ref(), OFlags::PATH | OFlags::DIRECTORY)
     }
 
     /// Removes anything but a directory. The kernel checks the flags before the type, so after `EISDIR` neither the

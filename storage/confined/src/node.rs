@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use rustix::fs::{self, AtFlags, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 /// Type of an entry.
@@ -162,28 +162,6 @@ impl Node {
     pub fn remove_acls(&self) -> io::Result<()> {
         let mut acls = self.xattrs()?.into_iter().filter(|name| name.as_bytes().starts_with(b"system.posix_acl_"));
         acls.try_for_each(|name| self.remove_xattr(name))
-    }
-
-    /// Clears the immutable and append-only flags of a file or directory. Other kinds are not opened, as that has effects.
-    pub fn unprotect(&self) -> io::Result<()> {
-        if !matches!(self.attributes.kind, NodeKind::File | NodeKind::Dir) {
-            return Ok(());
-        }
-        let fd = fs::open(self.proc_path(), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
-        let protection = IFlags::IMMUTABLE | IFlags::APPEND;
-        match fs::ioctl_getflags(&fd) {
-            Ok(flags) if flags.intersects(protection) => Ok(fs::ioctl_setflags(&fd, flags.difference(protection))?),
-            Ok(_) | Err(Errno::NOTTY | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Makes a change to this entry. If that is not permitted, clears its flags and tries again.
-    pub fn force<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        match change() {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => self.unprotect().and_then(|()| change()),
-            other => other,
-        }
     }
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {

@@ -121,15 +121,23 @@ impl Tree {
     }
 }
 
+/// Refuses the directory at `path` if it is nested too deeply.
+pub fn check_depth(path: &Path, depth: usize) -> io::Result<()> {
+    if depth <= MAX_DEPTH {
+        return Ok(());
+    }
+    let top: PathBuf = path.components().take(5).collect();
+    let limit = MAX_DEPTH - 1;
+    Err(io::Error::other(format!("the tree below {top:?} is deeper than {limit} directories: remove or flatten it")))
+}
+
 fn descend<E: From<io::Error>>(
     dir: &Node,
     path: &mut PathBuf,
     depth: usize,
     visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
 ) -> Result<(), E> {
-    if depth > MAX_DEPTH {
-        return Err(io::Error::other(format!("the tree is deeper than {} directories", MAX_DEPTH - 1)).into());
-    }
+    check_depth(path, depth)?;
     let entries = list(resolve_at(dir.fd(), Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
     for entry in entries {
         let node = match resolve_at(dir.fd(), Path::new(&entry.name), OFlags::PATH) {

@@ -16,6 +16,8 @@ const KEPT: Duration = Duration::from_secs(600);
 pub struct Transfers {
     running: Mutex<BTreeMap<VolumeId, (Progress, Instant)>>,
     rounds: Mutex<BTreeMap<VolumeId, (Rounds, Instant)>>,
+    /// How many Btrfs subvolumes have become plain directories in each volume that has just arrived.
+    flattened: Mutex<BTreeMap<VolumeId, (u64, Instant)>>,
 }
 
 /// A transfer that others see until this is dropped.
@@ -57,10 +59,30 @@ impl Transfers {
         let all = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter().map(|(volume, (rounds, _))| (*volume, *rounds)).collect()
     }
+
+    /// Records what the pool could not store of a volume that has arrived.
+    pub fn note_losses(&self, volume: VolumeId, progress: &Progress) {
+        let subvolumes = progress.flattened();
+        if subvolumes == 0 {
+            return;
+        }
+        tracing::warn!(%volume, subvolumes, "the pool stores Btrfs subvolumes of a guest as plain directories");
+        let mut all = self.flattened.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, (_, at)| at.elapsed() < KEPT);
+        all.insert(volume, (subvolumes, Instant::now()));
+    }
+
+    /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived.
+    pub fn flattened(&self, volume: VolumeId) -> u64 {
+        self.flattened.lock().unwrap_or_else(PoisonError::into_inner).get(&volume).map_or(0, |(count, _)| *count)
+    }
 }
 
 impl Drop for Shown<'_> {
     fn drop(&mut self) {
-        self.transfers.running().remove(&self.volume);
+        let ended = self.transfers.running().remove(&self.volume);
+        if let Some((progress, _)) = ended {
+            self.transfers.note_losses(self.volume, &progress);
+        }
     }
 }

@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
 use crate::confined::{Node, NodeKind, Tree, acl};
+use crate::image::pack::is_unsupported_xattr;
 use crate::shift::Ids;
 use crate::{sparse, transfer};
 
@@ -183,7 +184,8 @@ pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
             Ok(Some(acl::mode_limit(name, command.value(Attribute::XattrValue)?)))
         }
         // The file system has none, or did not take this one.
-        Some(Errno::OPNOTSUPP | Errno::NODATA) => Ok(None),
+        Some(Errno::NODATA) => Ok(None),
+        Some(_) if done.as_ref().is_err_and(|error| is_unsupported_xattr(name, error)) => Ok(None),
         Some(_) | None => done.map(|()| None),
     }
 }

@@ -20,13 +20,12 @@ use rustix::io::Errno;
 use super::call::{self, Limit, TOP};
 use crate::confined::{Node, Tree};
 use crate::dir::{Abilities, Trees};
+use crate::properties::MAX_SUBVOLUMES;
 use crate::{Space, filesystem};
 
 /// The tree that lists all subvolumes, and the kind of its items that name a subvolume in another one.
 const SUBVOLUMES: u64 = 1;
 const NAMED_IN: u32 = 156;
-/// Most subvolumes of a guest that are copied with its volume: each takes some milliseconds.
-const MOST: usize = 2000;
 /// Most levels of our own directories above a subvolume.
 const LEVELS: usize = 4;
 
@@ -190,9 +189,9 @@ impl Trees for Subvolumes {
         let (pool, source, (parent, name)) = (self.pool()?, File::open(from)?, parts(to)?);
         let top = call::subvolume(&source)?.id;
         let below = pool.below(top)?;
-        if below.len() > MOST {
+        if below.len() > MAX_SUBVOLUMES {
             return Err(io::Error::other(format!(
-                "it contains {} subvolumes; at most {MOST} can be copied",
+                "it contains {} subvolumes; at most {MAX_SUBVOLUMES} can be copied",
                 below.len()
             )));
         }
@@ -218,6 +217,10 @@ impl Trees for Subvolumes {
             ignore_missing(std::fs::remove_file(to.join(name)))?;
         }
         Ok(())
+    }
+
+    fn copies_at_once(&self) -> bool {
+        true
     }
 
     fn sync_copies(&self, _: &Path) -> io::Result<()> {

@@ -55,10 +55,10 @@ impl Projects {
             let joined = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
                 // Before its entries are listed: what is made there meanwhile inherits the project.
-                NodeKind::Dir => {
-                    tree.subtree(path).and_then(|directory| call::join(directory.reopen()?, project, true))
+                NodeKind::Dir => node.despite_protection(|| call::join(tree.subtree(path)?.reopen()?, project, true)),
+                NodeKind::File => {
+                    node.despite_protection(|| call::join(node.reopen(true, false, false)?, project, false))
                 }
-                NodeKind::File => node.reopen(true, false, false).and_then(|file| call::join(file, project, false)),
                 // They take no space of their own.
                 NodeKind::Symlink
                 | NodeKind::Fifo

@@ -9,10 +9,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+
 use super::archive::{Archive, Entry, Kind, Layout};
 use crate::Progress;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
+use crate::properties::Properties;
 use crate::shift::Unshift;
 
 /// Most extents of a file that readers accept; of a file with more, the smallest holes are stored as zeros.
@@ -25,11 +28,13 @@ pub struct Fidelity {
     pub devices: bool,
     /// Whether an extended attribute is.
     pub xattr: fn(&[u8]) -> bool,
+    /// Whether `chattr` flags and Btrfs subvolumes are.
+    pub properties: bool,
 }
 
 impl Fidelity {
     /// What makes sense in any guest.
-    pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr };
+    pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr, properties: false };
 }
 
 /// Writes trees that nobody changes meanwhile. `progress` counts bytes of their files.
@@ -89,6 +94,9 @@ impl<'a, W: Write> Packer<'a, W> {
                 let value = self.ids.xattr(&name, value);
                 entry.xattrs.push((name, value));
             }
+        }
+        if self.fidelity.properties {
+            entry.xattrs.extend(Properties::read(node)?.encode());
         }
         match kind {
             Kind::File => self.regular(&entry, node),
@@ -161,6 +169,16 @@ fn copy(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<(
         at += got as u64;
     }
     Ok(())
+}
+
+/// Whether an error says that this pool or host cannot have an extended attribute. SELinux refuses labels that its policy
+/// does not know.
+pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
+    match Errno::from_io_error(error) {
+        Some(Errno::OPNOTSUPP) => true,
+        Some(Errno::INVAL | Errno::ACCESS | Errno::PERM) => name.starts_with(b"security.") && !is_guest_xattr(name),
+        Some(_) | None => false,
+    }
 }
 
 /// Whether an extended attribute only affects the guest.

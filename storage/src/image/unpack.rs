@@ -18,12 +18,13 @@ use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
 use super::error::{IMAGE, broken};
-use super::pack::Fidelity;
+use super::pack::{Fidelity, is_unsupported_xattr};
 use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
 use super::{ImageFiles, Job, metadata, qcow2, reserve, squashfs};
 use crate::confined::{NodeKind, Tree, acl};
+use crate::properties::{self, NewSubvolumes, Properties};
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
@@ -134,6 +135,13 @@ fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
     }
 }
 
+/// What a directory gets last: each new entry changes its time, and its properties may forbid new entries.
+#[derive(Debug, Clone, Copy)]
+struct Unfinished {
+    modified: (i64, u32),
+    properties: Properties,
+}
+
 /// Creates the members of an archive in a directory.
 #[derive(Debug)]
 pub struct Unpacker<'a> {
@@ -143,8 +151,8 @@ pub struct Unpacker<'a> {
     /// The pool.
     place: &'a str,
     fidelity: Fidelity,
-    /// Directories and their times, which are set last: each new entry changes them.
-    directories: HashMap<PathBuf, (i64, u32)>,
+    directories: HashMap<PathBuf, Unfinished>,
+    subvolumes: NewSubvolumes,
     /// Number of device nodes that were left out.
     devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
@@ -162,6 +170,7 @@ impl<'a> Unpacker<'a> {
             place,
             fidelity,
             directories: HashMap::new(),
+            subvolumes: NewSubvolumes::of(tree),
             devices: 0,
             xattr_refused: false,
             has_default_acls: false,
@@ -198,7 +207,9 @@ impl<'a> Unpacker<'a> {
                 })?;
                 self.context(path, node.set_modified(member.modified))
             }
-            Action::HardLink { path, existing } => self.make(path, |tree| tree.hard_link(existing, path)),
+            Action::HardLink { path, existing } => {
+                self.make(path, |tree| tree.node(existing)?.despite_protection(|| tree.hard_link(existing, path)))
+            }
             Action::Fifo(path) => {
                 self.make(path, |tree| tree.mkfifo(path, 0o600))?;
                 self.dress(path, member)
@@ -236,7 +247,16 @@ impl<'a> Unpacker<'a> {
         self.context(path, fs::fchmod(&file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: member.modified.0, tv_nsec: member.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
-        self.context(path, fs::futimens(&file, &times))
+        self.context(path, fs::futimens(&file, &times))?;
+        let flags = self.properties(member).flags();
+        if !flags.is_empty() {
+            self.context(path, crate::confined::flags::write(&file, flags))?;
+        }
+        Ok(())
+    }
+
+    fn properties(&self, member: &Member) -> Properties {
+        Properties::decode(if self.fidelity.properties { &member.xattrs } else { &[] })
     }
 
     fn dir(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
@@ -244,11 +264,15 @@ impl<'a> Unpacker<'a> {
         if self.context(path, present)?.is_none_or(|found| found.kind != NodeKind::Dir) {
             self.make(path, |tree| tree.mkdir(path, 0o755))?;
         }
+        let properties = self.properties(member);
+        if self.subvolumes.admit(properties) {
+            self.context(path, properties::make_subvolume(self.tree, path))?;
+        }
         let node = self.context(path, self.tree.node(path))?;
         self.context(path, node.chown(member.uid, member.gid))?;
         let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
         self.context(path, node.chmod(mode))?;
-        self.directories.insert(path.to_owned(), member.modified);
+        self.directories.insert(path.to_owned(), Unfinished { modified: member.modified, properties });
         Ok(())
     }
 
@@ -286,7 +310,7 @@ impl<'a> Unpacker<'a> {
         self.has_default_acls |= member.xattrs.iter().any(|(name, _)| name == b"system.posix_acl_default");
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
             match set(OsStr::from_bytes(name), value) {
-                Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::OPNOTSUPP) => {
+                Err(error) if is_unsupported_xattr(name, &error) => {
                     mode &= acl::mode_limit(name, value);
                     if !std::mem::replace(&mut self.xattr_refused, true) {
                         let name = String::from_utf8_lossy(name);
@@ -307,7 +331,7 @@ impl<'a> Unpacker<'a> {
         self.devices > 0
     }
 
-    /// Sets the times of the directories that `next` is not in. An archive in the order of a walk never comes back to them,
+    /// Completes the directories that `next` is not in. An archive in the order of a walk never comes back to them,
     /// so only a few have to be remembered.
     pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
         // Bytes are compared: in a deep tree, comparing components would take most of the time.
@@ -315,19 +339,29 @@ impl<'a> Unpacker<'a> {
             matches!(next.as_os_str().as_bytes().strip_prefix(directory.as_os_str().as_bytes()), Some([] | [b'/', ..]))
         };
         let left: Vec<PathBuf> = self.directories.keys().filter(|directory| !holds_next(directory)).cloned().collect();
-        for directory in left {
-            if let Some(modified) = self.directories.remove(&directory) {
-                self.context(&directory, self.tree.node(&directory).and_then(|node| node.set_modified(modified)))?;
-            }
+        self.complete(left)
+    }
+
+    /// Gives directories what they get last, each before the one that holds it.
+    fn complete(&mut self, mut directories: Vec<PathBuf>) -> Result<(), Error> {
+        directories.sort_unstable_by_key(|path| std::cmp::Reverse(path.as_os_str().len()));
+        for path in directories {
+            let Some(Unfinished { modified, properties }) = self.directories.remove(&path) else { continue };
+            let node = self.context(&path, self.tree.node(&path))?;
+            self.context(&path, node.set_modified(modified))?;
+            self.context(&path, properties.apply(&node))?;
         }
         Ok(())
     }
 
-    /// Sets the times of the directories.
-    pub fn finish(self) -> Result<(), Error> {
-        for (path, modified) in &self.directories {
-            self.context(path, self.tree.node(path).and_then(|node| node.set_modified(*modified)))?;
-        }
+    /// How many Btrfs subvolumes have become plain directories.
+    pub fn flattened(&self) -> u64 {
+        self.subvolumes.flattened
+    }
+
+    /// Completes the directories.
+    pub fn finish(mut self) -> Result<(), Error> {
+        self.complete(self.directories.keys().cloned().collect())?;
         if self.devices > 0 {
             tracing::info!(pool = self.place, of = self.what, count = self.devices, "skipped device nodes");
         }

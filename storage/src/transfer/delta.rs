@@ -62,6 +62,9 @@ pub enum Before<'a> {
     Tree(State),
     /// Something that it [describes](describe) here.
     Described(&'a mut (dyn AsyncRead + Send + Unpin)),
+    /// The described state that this one was restored from. Labels, flags and subvolumes are not compared: they depend on
+    /// the pool and the host.
+    Original(&'a mut (dyn AsyncRead + Send + Unpin)),
 }
 
 impl Debug for Before<'_> {
@@ -70,6 +73,7 @@ impl Debug for Before<'_> {
             Before::Nothing => "Nothing",
             Before::Tree(_) => "Tree",
             Before::Described(_) => "Described",
+            Before::Original(_) => "Original",
         })
     }
 }
@@ -107,12 +111,14 @@ async fn send_changes_with(
     let now = now.clone();
     let place = now.view.volume().display().to_string();
     let unseen = Progress::new();
+    let is_original = matches!(before, Before::Original(_));
     let (known, described) = match before {
         Before::Nothing => (Ok(Known::Nothing), None),
         Before::Tree(state) => (KnownTree::open(&state, &now).map(Known::Tree), None),
-        Before::Described(input) => {
+        Before::Described(input) | Before::Original(input) => {
             let (sender, description) = block::channel();
-            let description = Description::new(block::Reader::new(description));
+            let mut description = Description::new(block::Reader::new(description));
+            description.is_original = is_original;
             (Ok(Known::Described(Box::new(description))), Some((sender, input)))
         }
     };

@@ -11,6 +11,7 @@ use super::block::Writer;
 use super::record::{self, Meta, Record, Run};
 use crate::confined::{Attributes, Node, NodeKind};
 use crate::copy::next_data;
+use crate::properties::Properties;
 use crate::shift::Unshift;
 
 /// Size of the blocks in which sparse files are searched for zeros.
@@ -107,6 +108,7 @@ pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Rec
             xattrs.push((name, value));
         }
     }
+    xattrs.extend(Properties::read(node)?.encode());
     // File systems list them in any order, and descriptions are compared.
     xattrs.sort();
     let (uid, gid) = (ids.id(found.uid), ids.id(found.gid));

@@ -19,6 +19,8 @@ use super::record::{Meta, Record};
 use super::{STAMPS, broken};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree, acl};
 use crate::disk::IMAGES;
+use crate::image::pack::is_unsupported_xattr;
+use crate::properties::{self, NewSubvolumes, Properties};
 use crate::{Attached, Error, Progress};
 use content::Target;
 use former::soften;
@@ -69,6 +71,7 @@ struct Unpacker<'a> {
     xattr_refused: bool,
     /// Files with several names that one record has kept: another one means a file of its own.
     kept: HashSet<(u64, u64)>,
+    subvolumes: NewSubvolumes,
     /// The disk or ISO image of the state, and its size.
     disk: Option<(&'a Path, u64)>,
     progress: &'a Progress,
@@ -82,7 +85,8 @@ impl<'a> Unpacker<'a> {
         progress: &'a Progress,
     ) -> Self {
         let (open, kept) = Default::default();
-        Unpacker { place, root, left, open, entries: 0, xattr_refused: false, kept, disk, progress }
+        let subvolumes = NewSubvolumes::of(root);
+        Unpacker { place, root, left, open, entries: 0, xattr_refused: false, kept, subvolumes, disk, progress }
     }
 
     /// Reads the records of one tree.
@@ -147,12 +151,13 @@ impl<'a> Unpacker<'a> {
         if !self.open.is_empty() || self.entries != entries {
             return self.stream_context(Err(bad("is missing entries of a tree")));
         }
+        self.progress.note_flattened(self.subvolumes.flattened);
         self.remove_rest(self.root, &self.left)
     }
 
     /// Removes what the new state of a directory does not have.
     fn remove_rest(&self, directory: &Tree, left: &BTreeSet<OsString>) -> Result<(), Error> {
-        left.iter().try_for_each(|name| self.entry_context(name.as_bytes(), directory.remove_all(name)))
+        left.iter().try_for_each(|name| self.entry_context(name.as_bytes(), properties::remove_all(directory, name)))
     }
 
     fn enter(&mut self, meta: Meta) -> Result<(), Error> {
@@ -161,19 +166,25 @@ impl<'a> Unpacker<'a> {
         }
         self.check(&meta.name)?;
         let had = self.had(&meta.name);
-        let (directory, name) = (self.current(), OsStr::from_bytes(&meta.name));
+        let is_subvolume = self.subvolumes.admit(Properties::decode(&meta.xattrs));
+        let directory = self.current();
+        let name = OsStr::from_bytes(&meta.name);
         let enter = || -> io::Result<(Tree, BTreeSet<OsString>)> {
-            if had && directory.stat(name)?.kind == NodeKind::Dir {
+            let stays = had && directory.stat(name)?.kind == NodeKind::Dir;
+            if stays {
                 soften(&directory.node(name)?)?;
-                let tree = directory.subtree(name)?;
-                let left = names(&tree)?;
-                return Ok((tree, left));
+            } else {
+                if had {
+                    directory.remove(name)?;
+                }
+                directory.mkdir(name, 0o700)?;
             }
-            if had {
-                directory.remove(name)?;
+            if is_subvolume {
+                properties::make_subvolume(directory, Path::new(name))?;
             }
-            directory.mkdir(name, 0o700)?;
-            Ok((directory.subtree(name)?, BTreeSet::new()))
+            let tree = directory.subtree(name)?;
+            let left = if stays { names(&tree)? } else { BTreeSet::new() };
+            Ok((tree, left))
         };
         let (tree, left) = self.entry_context(&meta.name, enter())?;
         self.open.push(Open { tree, meta, left });
@@ -201,11 +212,11 @@ impl<'a> Unpacker<'a> {
             if self.entry_context(name, identity(&new))? == self.entry_context(name, identity(existing))? {
                 return Ok(());
             }
-            self.entry_context(name, self.root.remove_all(&new))?;
+            self.entry_context(name, properties::remove_all(self.root, &new))?;
         }
         self.entry_context(
             name,
-            self.root.node(existing).and_then(|node| node.force(|| self.root.hard_link(existing, &new))),
+            self.root.node(existing).and_then(|node| node.despite_protection(|| self.root.hard_link(existing, &new))),
         )
     }
 
@@ -213,7 +224,7 @@ impl<'a> Unpacker<'a> {
         self.check(name)?;
         let had = self.had(name);
         let (directory, new) = (self.current(), OsStr::from_bytes(name));
-        let removed = if had { directory.remove_all(new) } else { Ok(()) };
+        let removed = if had { properties::remove_all(directory, new) } else { Ok(()) };
         self.entry_context(name, removed.and_then(|()| make(directory, new)))
     }
 
@@ -232,7 +243,33 @@ impl<'a> Unpacker<'a> {
         if kind != NodeKind::Symlink {
             self.entry_context(&meta.name, node.chmod(mode))?;
         }
-        self.entry_context(&meta.name, node.set_modified(meta.modified))
+        self.entry_context(&meta.name, node.set_modified(meta.modified))?;
+        self.check_protection(meta, Properties::decode(&meta.xattrs).apply(&node))
+    }
+
+    /// Takes the result of setting an entry's flags: whether it has those that protect it.
+    fn check_protection(&mut self, meta: &Meta, stored: io::Result<bool>) -> Result<(), Error> {
+        if self.entry_context(&meta.name, stored)? {
+            Ok(())
+        } else {
+            self.lose(meta, "the immutable or append-only flag")
+        }
+    }
+
+    /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
+    fn lose(&mut self, meta: &Meta, attribute: &str) -> Result<(), Error> {
+        if self.progress.is_move() {
+            let path = self.path(&meta.name);
+            let why = format!(
+                "cannot store {attribute} of {}: move to another pool, or copy instead, which drops it",
+                path.display()
+            );
+            return Err(Error::invalid(self.place, why));
+        }
+        if !std::mem::replace(&mut self.xattr_refused, true) {
+            tracing::warn!(pool = self.place, attribute, "the file system does not support such attributes");
+        }
+        Ok(())
     }
 
     /// Returns the mode that goes with the attributes that could be stored.
@@ -240,19 +277,14 @@ impl<'a> Unpacker<'a> {
         let mut mode = meta.mode;
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
             match set(OsStr::from_bytes(name), value) {
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => {
-                    if self.progress.is_move() && name.starts_with(b"system.posix_acl_") {
-                        let why = format!(
-                            "cannot store the ACL of {}: move to another pool, or copy instead, which drops ACLs",
-                            self.path(&meta.name).display()
-                        );
-                        return Err(Error::invalid(self.place, why));
-                    }
+                Err(error) if is_unsupported_xattr(name, &error) => {
+                    let attribute = if name.starts_with(b"system.posix_acl_") {
+                        "the ACL".to_owned()
+                    } else {
+                        format!("the attribute {}", String::from_utf8_lossy(name))
+                    };
+                    self.lose(meta, &attribute)?;
                     mode &= acl::mode_limit(name, value);
-                    if !std::mem::replace(&mut self.xattr_refused, true) {
-                        let name = String::from_utf8_lossy(name);
-                        tracing::warn!(pool = self.place, %name, "the file system does not support such attributes");
-                    }
                 }
                 other => self.entry_context(&meta.name, other)?,
             }

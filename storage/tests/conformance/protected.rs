@@ -9,7 +9,7 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::testing::{make_files, open_root};
-use basalt_storage::{Origin, Point, Progress, Store, delta, open_pool, remove_pool};
+use basalt_storage::{Attached, Origin, Point, Progress, Root, Store, delta, open_pool, remove_pool};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use crate::conformance::{host, id, pool};
@@ -90,6 +90,50 @@ async fn a_refresh_changes_protected_files() {
     assert!(fs::read(old.join("changed")).unwrap().ends_with(b"more"));
     assert!(old.join("link").exists() && !old.join("removed").exists());
     store.volumes.destroy(to).await.unwrap();
+}
+
+/// `ramfs` stores neither extended attributes nor flags.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_is_refused_where_a_copy_loses_attributes() {
+    basalt_facility::require!(basalt_facility::missing_root());
+    // Version 2, with CAP_NET_RAW.
+    const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_pool(&host(dir.path()), &pool("plain"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
+    let mut streams = Vec::new();
+    for lost in ["security.capability", "immutable"] {
+        let (id, root) = volume(&store).await;
+        let file = root.join("ping");
+        fs::write(&file, "x").unwrap();
+        if lost == "immutable" {
+            protect(&file, IFlags::IMMUTABLE);
+        } else {
+            xattr::set(&file, lost, &CAPABILITY).unwrap();
+        }
+        let state = delta::State { view: store.snapshots.view(id, Point::Now).await.unwrap().into(), live: false };
+        let mut stream = Vec::new();
+        delta::send_changes(delta::Before::Nothing, &state, &mut stream).await.unwrap();
+        store.volumes.destroy(id).await.unwrap();
+        streams.push((lost, stream));
+    }
+    let target = dir.path().join("target");
+    fs::create_dir(&target).unwrap();
+    let mount = target.to_str().unwrap();
+    HostRunner.run(Invocation::new("mount").args(["-t", "ramfs", "none", mount])).await.unwrap();
+    let into = Attached::Directory(Root { path: target.join("rootfs"), idmap_mounts: false });
+    let mut results = Vec::new();
+    for (lost, stream) in &streams {
+        let progress = Progress::new();
+        let copied = delta::receive_changes("test", &into, &mut stream.as_slice(), &progress).await;
+        progress.mark_as_move();
+        results.push((lost, copied, delta::receive_changes("test", &into, &mut stream.as_slice(), &progress).await));
+    }
+    HostRunner.run(Invocation::new("umount").args([mount])).await.unwrap();
+    for (lost, copied, moved) in results {
+        copied.unwrap();
+        let refusal = moved.unwrap_err().to_string();
+        assert!(refusal.contains(lost) && refusal.contains("rootfs/ping"), "{refusal}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

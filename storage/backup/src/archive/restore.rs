@@ -76,6 +76,7 @@ impl BackupFile {
             layout: Layout { subject: contents.subject, snapshots },
             contents: contents.clone(),
             place: place.to_owned(),
+            progress: progress.clone(),
         });
         let filled = tokio::select! {
             done = states(&mut *build, (reader, job), contents) => done,
@@ -145,6 +146,7 @@ struct Job {
     layout: Layout,
     contents: Contents,
     place: String,
+    progress: Progress,
 }
 
 impl Job {
@@ -209,6 +211,7 @@ impl Job {
             let mut data = Data { reader: &mut reader.tar, member: &member };
             unpacker.take(&action, &member, &mut data).map_err(at_fault)?;
         }
+        self.progress.note_flattened(unpacker.flattened());
         unpacker.finish().map_err(at_fault)
     }
 

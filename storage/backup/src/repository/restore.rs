@@ -44,7 +44,9 @@ impl Repository {
                 let mut far = InspectReader::new(far, |bytes: &[u8]| progress.add(bytes.len() as u64));
                 let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
                 let applied = async move {
-                    delta::receive_changes(PLACE, &attached, &mut far, &Progress::new()).await?;
+                    let unpacked = Progress::new();
+                    delta::receive_changes(PLACE, &attached, &mut far, &unpacked).await?;
+                    progress.note_flattened(unpacked.flattened());
                     is_over(&mut far).await
                 };
                 let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
@@ -74,7 +76,7 @@ impl Repository {
         let (near, mut far) = tokio::io::duplex(BUFFER);
         let name = format!("{}/{DESCRIPTION}", manifest::data(series, saved.guid));
         let (mut out, mut differences) = tokio::io::duplex(BUFFER);
-        let compared = async move { delta::send_changes(Before::Described(&mut far), &state, &mut out).await };
+        let compared = async move { delta::send_changes(Before::Original(&mut far), &state, &mut out).await };
         let mut nowhere = tokio::io::sink();
         let counted = tokio::io::copy(&mut differences, &mut nowhere);
         let (loaded, compared, counted) = tokio::join!(self.load(&name, manifest.description, near), compared, counted);

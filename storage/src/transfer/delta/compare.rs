@@ -17,6 +17,7 @@ use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
 use crate::transfer::block::Writer;
+use crate::transfer::is_basic_xattr;
 use crate::transfer::pack::{Packer, describe};
 use crate::transfer::record::{Meta, Record};
 use crate::{TreeView, disk};
@@ -112,12 +113,15 @@ impl Comparison<'_> {
         if is_shared {
             return self.keep(path, found);
         }
-        let now = describe(self.packer.ids, path, node)?;
-        let before = match (&mut self.known, &old) {
+        let mut now = describe(self.packer.ids, path, node)?;
+        let mut before = match (&mut self.known, &old) {
             (Known::Tree(known), Some(old)) => Some(describe(known.ids, path, old)?),
             (Known::Described(known), _) => known.find(path)?,
             (Known::Nothing | Known::Tree(_), _) => None,
         };
+        if matches!(&self.known, Known::Described(known) if known.is_original) {
+            before.iter_mut().chain([&mut now]).for_each(keep_basic_xattrs);
+        }
         match (now, before) {
             (now @ Record::Dir(_), before) => {
                 if before.as_ref() != Some(&now) {
@@ -253,6 +257,12 @@ impl Comparison<'_> {
         }
         Record::Mark(same).write(packer.out)?;
         Ok(packer.entries)
+    }
+}
+
+fn keep_basic_xattrs(record: &mut Record) {
+    if let Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, ..) = record {
+        meta.xattrs.retain(|(name, _)| is_basic_xattr(name));
     }
 }
 

@@ -112,13 +112,15 @@ pub(super) struct Description {
     is_over: bool,
     /// Whether an entry was passed over: the sender does not have it.
     pub(super) has_more: bool,
+    /// See [`Before::Original`](super::Before::Original).
+    pub(super) is_original: bool,
 }
 
 impl Description {
     pub(super) fn new(input: Reader) -> Self {
         let (directory, next, sum, disk) = Default::default();
         let (version, has_sums, is_over, has_more) = (Version::UNKNOWN, false, false, false);
-        Description { input, directory, next, version, has_sums, sum, disk, is_over, has_more }
+        Description { input, directory, next, version, has_sums, sum, disk, is_over, has_more, is_original: false }
     }
 
     /// The entry with this path. Paths must be asked for in order.

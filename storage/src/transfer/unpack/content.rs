@@ -8,6 +8,8 @@ use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::Unpacker;
 use crate::Error;
+use crate::confined::flags;
+use crate::properties::Properties;
 use crate::sparse::{self, PAGE};
 use crate::transfer::block::{Reader, bad};
 use crate::transfer::record::{Meta, Part, Run};
@@ -24,7 +26,7 @@ pub(super) struct Target<'a> {
 impl Unpacker<'_> {
     /// Writes the runs of a file, and gives it its attributes.
     pub(super) fn file(&mut self, meta: &Meta, target: Target<'_>, input: &mut Reader) -> Result<(), Error> {
-        let Target { file, size, .. } = target;
+        let Target { file, size, is_new } = target;
         self.entry_context(&meta.name, file.set_len(size))?;
         self.runs(&meta.name, target, input)?;
         let owner = (Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid)));
@@ -34,7 +36,12 @@ impl Unpacker<'_> {
         self.entry_context(&meta.name, fs::fchmod(file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: meta.modified.0, tv_nsec: meta.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
-        self.entry_context(&meta.name, fs::futimens(file, &times))
+        self.entry_context(&meta.name, fs::futimens(file, &times))?;
+        let flags = Properties::decode(&meta.xattrs).flags();
+        if is_new && flags.is_empty() {
+            return Ok(());
+        }
+        self.check_protection(meta, flags::write(file, flags))
     }
 
     /// Writes the parts of the disk or ISO image that have changed.

@@ -9,11 +9,12 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use super::Unpacker;
-use crate::Error;
+use crate::confined::flags::Flags;
 use crate::confined::{Node, NodeKind};
-use crate::copy::{copy_attributes, copy_run, next_data};
+use crate::copy::{SELINUX_LABEL, copy_attributes, copy_run, next_data};
 use crate::transfer::block::bad;
 use crate::transfer::is_sent_xattr;
+use crate::{Error, properties};
 
 impl Unpacker<'_> {
     /// Whether the state before has an entry of this name, which no record has named yet.
@@ -69,7 +70,10 @@ impl Unpacker<'_> {
     fn replace_by_copy(&self, name: &[u8], node: &Node) -> io::Result<File> {
         let (directory, name, size) = (self.current(), OsStr::from_bytes(name), node.attributes().size);
         let from = node.reopen(true, false, false)?;
+        // Its other names keep their protection.
+        let flags = node.flags()?;
         directory.remove(name)?;
+        node.set_flags(flags)?;
         let to = directory.create(name, 0o600)?;
         to.set_len(size)?;
         let mut at = 0;
@@ -83,11 +87,17 @@ impl Unpacker<'_> {
 
 /// Removes from a directory what new entries would inherit. It gets all its attributes once it is complete.
 pub(super) fn soften(directory: &Node) -> io::Result<()> {
-    directory.force(|| clear_xattrs(directory).and_then(|()| directory.chmod(0o700)))
+    properties::unlock(directory)?;
+    directory.set_flags(Flags::empty())?;
+    clear_xattrs(directory)?;
+    directory.chmod(0o700)
 }
 
 /// Removes the attributes that a stream sets again.
 fn clear_xattrs(node: &Node) -> io::Result<()> {
     let mut names = node.xattrs()?.into_iter().filter(|name| is_sent_xattr(name.as_bytes()));
-    names.try_for_each(|name| node.remove_xattr(name))
+    names.try_for_each(|name| match node.remove_xattr(&name) {
+        Err(error) if name == SELINUX_LABEL && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        removed => removed,
+    })
 }

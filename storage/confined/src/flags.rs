@@ -1,0 +1,103 @@
+//! The flags of files and directories that `chattr` sets.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+
+pub use rustix::fs::IFlags as Flags;
+use rustix::fs::{self, Mode, OFlags};
+use rustix::io::Errno;
+
+use super::{Node, NodeKind};
+
+/// The flags that forbid changes. Only a privileged guest can set them.
+pub const PROTECTION: Flags = Flags::IMMUTABLE.union(Flags::APPEND);
+/// The flags that copies keep. All others say how one file system stores the data.
+pub const PRESERVED: Flags =
+    PROTECTION.union(Flags::NODUMP).union(Flags::NOATIME).union(Flags::SYNC).union(Flags::DIRSYNC);
+
+/// Returns all flags of an open file or directory; `None` if its file system has no flags.
+fn all(file: impl AsFd) -> io::Result<Option<Flags>> {
+    match fs::ioctl_getflags(file) {
+        Ok(flags) => Ok(Some(flags)),
+        Err(Errno::NOTTY | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the [preserved](PRESERVED) flags of an open file or directory.
+pub fn read(file: impl AsFd) -> io::Result<Flags> {
+    Ok(all(file)?.map_or(Flags::empty(), |flags| flags & PRESERVED))
+}
+
+/// Replaces the [preserved](PRESERVED) flags of an open file or directory, as far as its file system has them. Returns
+/// whether it has the wanted [protection](PROTECTION): the other flags are only hints.
+pub fn write(file: impl AsFd, wanted: Flags) -> io::Result<bool> {
+    let needs_no_protection = !wanted.intersects(PROTECTION);
+    let Some(present) = all(&file)? else { return Ok(needs_no_protection) };
+    // ZFS refuses all flags of a call if it lacks one of them.
+    for attempt in [PRESERVED, PROTECTION | Flags::NODUMP, PROTECTION] {
+        let flags = present.difference(PRESERVED) | (wanted & attempt);
+        if flags == present {
+            return Ok(true);
+        }
+        match fs::ioctl_setflags(&file, flags) {
+            Ok(()) => return Ok(true),
+            Err(Errno::NOTTY | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(needs_no_protection)
+}
+
+impl Node {
+    /// Opens a file or directory for control calls. Other kinds are not opened, as that has effects.
+    pub fn descriptor(&self) -> io::Result<Option<OwnedFd>> {
+        if !matches!(self.attributes().kind, NodeKind::File | NodeKind::Dir) {
+            return Ok(None);
+        }
+        Ok(Some(fs::open(self.proc_path(), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?))
+    }
+
+    /// See [`read`].
+    pub fn flags(&self) -> io::Result<Flags> {
+        self.descriptor()?.map_or(Ok(Flags::empty()), read)
+    }
+
+    /// See [`write`].
+    pub fn set_flags(&self, wanted: Flags) -> io::Result<bool> {
+        self.descriptor()?.map_or(Ok(true), |descriptor| write(descriptor, wanted))
+    }
+
+    /// Clears the immutable and append-only flags.
+    pub fn unprotect(&self) -> io::Result<()> {
+        let Some(descriptor) = self.descriptor()? else { return Ok(()) };
+        match all(&descriptor)? {
+            Some(flags) if flags.intersects(PROTECTION) => {
+                Ok(fs::ioctl_setflags(&descriptor, flags.difference(PROTECTION))?)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Makes a change to this entry. If that is not permitted, clears its protection and tries again.
+    pub fn force<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match change() {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => self.unprotect().and_then(|()| change()),
+            other => other,
+        }
+    }
+
+    /// Like [`force`](Self::force), but the entry gets its protection back.
+    pub fn despite_protection<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match change() {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
+                let flags = self.flags()?;
+                self.unprotect()?;
+                let changed = change();
+                self.set_flags(flags)?;
+                changed
+            }
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Properties of files and directories that are not extended attributes: `chattr` flags, and being a Btrfs subvolume.
+//!
+//! Streams and archives carry them as extended attributes with reserved names, which earlier releases skip. They are never
+//! stored under these names. Everything here but [`has_protected_files`] blocks.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::Path;
+
+use basalt_btrfs::call;
+use rustix::io::Errno;
+
+use crate::confined::flags::{Flags, PROTECTION};
+use crate::confined::{Node, NodeKind, Tree, Visit};
+use crate::{TreeView, copy, filesystem};
+
+/// Prefix of the reserved names.
+pub(crate) const RESERVED: &[u8] = b"trusted.basalt.";
+/// Its value has the letters of `chattr`.
+const FLAGS: &[u8] = b"trusted.basalt.flags";
+const SUBVOLUME: &[u8] = b"trusted.basalt.subvolume";
+const LETTERS: [(u8, Flags); 6] = [
+    (b'A', Flags::NOATIME),
+    (b'D', Flags::DIRSYNC),
+    (b'S', Flags::SYNC),
+    (b'a', Flags::APPEND),
+    (b'd', Flags::NODUMP),
+    (b'i', Flags::IMMUTABLE),
+];
+/// Most subvolumes of a guest that are copied with its volume: each takes some milliseconds.
+pub(crate) const MAX_SUBVOLUMES: usize = 2000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subvolume {
+    Writable,
+    ReadOnly,
+}
+
+/// The properties of one entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Properties {
+    flags: Flags,
+    subvolume: Option<Subvolume>,
+}
+
+impl Properties {
+    pub(crate) fn read(node: &Node) -> io::Result<Self> {
+        let subvolume = match open_subvolume(node)? {
+            Some(top) if call::subvolume(&top)?.read_only => Some(Subvolume::ReadOnly),
+            Some(_) => Some(Subvolume::Writable),
+            None => None,
+        };
+        Ok(Properties { flags: node.flags()?, subvolume })
+    }
+
+    /// Returns them as extended attributes; none for an ordinary entry.
+    pub(crate) fn encode(self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut xattrs = Vec::new();
+        if !self.flags.is_empty() {
+            let letters = LETTERS.iter().filter(|(_, flag)| self.flags.contains(*flag)).map(|(letter, _)| *letter);
+            xattrs.push((FLAGS.to_vec(), letters.collect()));
+        }
+        match self.subvolume {
+            Some(Subvolume::Writable) => xattrs.push((SUBVOLUME.to_vec(), b"rw".to_vec())),
+            Some(Subvolume::ReadOnly) => xattrs.push((SUBVOLUME.to_vec(), b"ro".to_vec())),
+            None => {}
+        }
+        xattrs
+    }
+
+    /// Finds them among extended attributes. Unknown letters may be those of a later release.
+    pub(crate) fn decode(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Self {
+        let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_slice());
+        let letters = value(FLAGS).unwrap_or_default();
+        let flags = LETTERS.iter().filter(|(letter, _)| letters.contains(letter)).map(|(_, flag)| *flag).collect();
+        let subvolume =
+            value(SUBVOLUME).map(|mode| if mode == b"ro" { Subvolume::ReadOnly } else { Subvolume::Writable });
+        Properties { flags, subvolume }
+    }
+
+    pub(crate) fn flags(self) -> Flags {
+        self.flags
+    }
+
+    /// Gives them to an entry that has none, and is complete: they may forbid further changes. Returns whether the entry is
+    /// as immutable or append-only as it should be.
+    pub(crate) fn apply(self, node: &Node) -> io::Result<bool> {
+        let is_protected = self.flags.is_empty() || node.set_flags(self.flags)?;
+        if self.subvolume == Some(Subvolume::ReadOnly)
+            && let Some(top) = open_subvolume(node)?
+        {
+            call::set_read_only(top, true)?;
+        }
+        Ok(is_protected)
+    }
+}
+
+/// Whether a volume is known to have an immutable or append-only entry. This opens every file.
+pub async fn has_protected_files(view: TreeView) -> bool {
+    let search = move || {
+        let mut is_found = false;
+        // What was found before an error counts.
+        let _ = Tree::open(view.volume()).and_then(|tree| {
+            tree.walk(&mut |_, node, visit| {
+                is_found = is_found || visit == Visit::Enter && node.flags()?.intersects(PROTECTION);
+                Ok(())
+            })
+        });
+        is_found
+    };
+    basalt_runtime::spawn_blocking("look for protected files", search).await.unwrap_or(false)
+}
+
+/// Opens an entry if it is the top directory of a subvolume.
+fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
+    let found = node.attributes();
+    if found.kind != NodeKind::Dir || found.identity.1 != call::TOP {
+        return Ok(None);
+    }
+    let Some(directory) = node.descriptor()? else { return Ok(None) };
+    Ok(filesystem::is_on_btrfs(&directory)?.then_some(directory))
+}
+
+/// Allows changes in an entry, if it is a read-only subvolume.
+pub(crate) fn unlock(node: &Node) -> io::Result<()> {
+    match open_subvolume(node)? {
+        Some(top) if call::subvolume(&top)?.read_only => call::set_read_only(top, false),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Removes an entry and everything below it, including read-only subvolumes.
+pub(crate) fn remove_all(tree: &Tree, path: impl AsRef<Path>) -> io::Result<()> {
+    match tree.remove_all(&path) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::ROFS) => {
+            tree.subtree(&path)?.walk(&mut |_, node, _: Visit| unlock(node))?;
+            tree.remove_all(path)
+        }
+        other => other,
+    }
+}
+
+/// Creates the subvolumes of a volume that is being unpacked.
+#[derive(Debug)]
+pub(crate) struct NewSubvolumes {
+    /// How many more the volume can hold: none, unless it is in a Btrfs pool.
+    remaining: usize,
+    /// How many have become plain directories.
+    pub(crate) flattened: u64,
+}
+
+impl NewSubvolumes {
+    /// For the volume in this directory.
+    pub(crate) fn of(volume: &Tree) -> Self {
+        let is_subvolume = matches!(volume.node("").and_then(|node| open_subvolume(&node)), Ok(Some(_)));
+        NewSubvolumes { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }
+    }
+
+    /// Whether a directory with these properties becomes a subvolume.
+    pub(crate) fn admit(&mut self, properties: Properties) -> bool {
+        if properties.subvolume.is_none() {
+            return false;
+        }
+        if self.remaining == 0 {
+            self.flattened += 1;
+            return false;
+        }
+        self.remaining -= 1;
+        true
+    }
+}
+
+/// Replaces a directory by a subvolume with the same content, unless it is one. Its own attributes are lost.
+pub(crate) fn make_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
+    if open_subvolume(&tree.node(path)?)?.is_some() {
+        return Ok(());
+    }
+    let parent = tree.subtree(path.parent().unwrap_or(Path::new("")))?;
+    let name: &OsStr = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+    let aside = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
+    parent.rename(name, &aside)?;
+    call::create(parent.reopen()?, name)?;
+    copy::tree(&parent.subtree(&aside)?, &parent.subtree(name)?, &[], &mut |_| {})?;
+    remove_all(&parent.forced(), aside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::confined::flags::PRESERVED;
+
+    #[test]
+    fn properties_survive_their_encoding() {
+        let plain = Properties { flags: Flags::empty(), subvolume: None };
+        assert!(plain.encode().is_empty());
+        for subvolume in [None, Some(Subvolume::Writable), Some(Subvolume::ReadOnly)] {
+            for flags in [Flags::empty(), Flags::APPEND, PRESERVED] {
+                let properties = Properties { flags, subvolume };
+                assert_eq!(Properties::decode(&properties.encode()), properties);
+            }
+        }
+    }
+}
