@@ -1,5 +1,6 @@
 //! Guests that are paused while snapshots are taken: a copy of a changing disk contains a corrupt file system, and
-//! snapshots of several volumes only match if nothing is written between them. Containers are frozen.
+//! snapshots of several volumes only match if nothing is written between them. Containers are frozen. A pool that
+//! copies file by file does most of that beforehand, into a [`Draft`].
 //!
 //! A guest is paused for one caller at a time. Otherwise the first to finish would resume it in the middle of the next
 //! one's work. Its own task skips it meanwhile: it would report that someone has paused the guest. Each paused guest is
@@ -14,9 +15,9 @@ use basalt_model::instance::{Instance, Intent, Kind};
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::{VolumeGuard, layout};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{OnExit, ignore_missing};
 use basalt_step::StepError;
-use basalt_storage::Store;
+use basalt_storage::{Draft, Progress, Recurrence, Store};
 
 use crate::context::{Agent, Context};
 
@@ -60,41 +61,133 @@ impl LockedVolumes {
         for (store, volume, snapshot) in present {
             store.snapshots.remove(volume, snapshot).await?;
         }
-        // A volume may have been attached to another guest during the wait for the locks.
-        let view = agent.migration().cluster.view();
-        let writers = self.writers(agent.migration(), &view).await?;
-        let take = async {
-            let before = states(agent.migration(), &writers).await;
+        let ctx = agent.migration();
+        let volumes: Vec<VolumeId> = self.snapshots.iter().map(|(_, volume, _)| *volume).collect();
+        let view = ctx.cluster.view();
+        let guests = writers(ctx, &view, &volumes).await?;
+        let prepared = PreparedSnapshots::new(ctx, &guests, self.snapshots.clone(), Recurrence::Once).await?;
+        // A volume may have been attached to another guest meanwhile.
+        let view = ctx.cluster.view();
+        let taken = prepared.take(agent, &writers(ctx, &view, &volumes).await?).await;
+        if taken.is_err() {
             for (store, volume, snapshot) in &self.snapshots {
-                store.snapshots.take(*volume, *snapshot).await?;
+                if let Err(error) = store.snapshots.remove(*volume, *snapshot).await {
+                    tracing::warn!(%volume, %error, "cannot remove a part of a failed snapshot");
+                }
             }
-            let before = before.filter(|all| !all.contains(&State::Running));
-            Ok(before.is_some() && before == states(agent.migration(), &writers).await)
-        };
-        if while_paused(agent, &writers, take).await? {
-            return Ok(());
         }
-        // A shutdown or reboot that had already begun lets a guest run.
-        for (store, volume, snapshot) in &self.snapshots {
-            store.snapshots.remove(*volume, *snapshot).await?;
+        taken
+    }
+}
+
+/// Snapshots of locked volumes, for which all is done that does not need a pause.
+#[derive(Debug)]
+pub(crate) struct PreparedSnapshots {
+    /// Those that their pools take while the guests are paused.
+    direct: Vec<(Store, VolumeId, SnapshotId)>,
+    drafts: Vec<(Box<dyn Draft>, SnapshotId)>,
+}
+
+impl PreparedSnapshots {
+    /// Copies the files of the volumes while their `guests` run, where a snapshot is such a copy.
+    pub(crate) async fn new(
+        ctx: &Context,
+        guests: &[&Instance],
+        snapshots: Vec<(Store, VolumeId, SnapshotId)>,
+        recurrence: Recurrence,
+    ) -> Result<Self, StepError> {
+        let mut prepared = PreparedSnapshots { direct: Vec::new(), drafts: Vec::new() };
+        let is_idle = states(ctx, guests).await.is_some_and(|all| all.iter().all(|state| *state == State::Stopped));
+        if is_idle && recurrence == Recurrence::Once {
+            return Ok(PreparedSnapshots { direct: snapshots, ..prepared });
         }
-        Err(StepError::Busy("a guest did not stay paused while its volumes were captured: try again".into()))
+        for (store, volume, snapshot) in snapshots {
+            match store.snapshots.draft(volume, recurrence, &Progress::new()).await? {
+                Some(draft) => prepared.drafts.push((draft, snapshot)),
+                None => prepared.direct.push((store, volume, snapshot)),
+            }
+        }
+        Ok(prepared)
     }
 
-    /// Returns the instances that can write to the volumes, in the order of their ids.
-    async fn writers<'a>(&self, ctx: &Context, view: &'a ClusterState) -> Result<Vec<&'a Instance>, StepError> {
-        let mut all = Vec::new();
-        for (_, id, _) in &self.snapshots {
-            all.extend(view.instances.get(&InstanceId(id.0)));
-            if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
-                all.extend(view.instances_with(volume).filter(|user| writes(view, user, volume)));
-                all.extend(ctx.transfers.volume_sender.holders(view, *id).await?);
+    /// Takes them in one pause of the guests. Must not be cancelled. After an error, some of them may exist.
+    pub(crate) async fn take(self, agent: &Arc<dyn Agent>, guests: &[&Instance]) -> Result<(), StepError> {
+        let PreparedSnapshots { direct, drafts } = self;
+        let capture = async {
+            for (store, volume, snapshot) in &direct {
+                store.snapshots.take(*volume, *snapshot).await?;
             }
+            let mut exact = Vec::new();
+            for (draft, snapshot) in drafts {
+                exact.push((draft.catch_up().await?, snapshot));
+            }
+            Ok(exact)
+        };
+        // Writing them to disk takes long, and needs no pause.
+        for (draft, snapshot) in in_one_pause(agent, guests, capture).await? {
+            draft.into_snapshot(snapshot).await?;
         }
-        all.sort_by_key(|instance| instance.id);
-        all.dedup_by_key(|instance| instance.id);
-        Ok(all)
+        Ok(())
     }
+}
+
+/// See [`Freezer`](basalt_transfer::volume::Freezer).
+pub async fn catch_up(
+    agent: Arc<dyn Agent>,
+    volume: VolumeId,
+    draft: Box<dyn Draft>,
+) -> Result<Box<dyn Draft>, StepError> {
+    let (sender, caught_up) = tokio::sync::oneshot::channel();
+    let supervisor = agent.migration().supervisor.clone();
+    // In a task of its own, which resumes the guests if the transfer is cancelled.
+    supervisor.spawn("last pass of a copy", OnExit::Log, async move {
+        let last_pass = async {
+            let view = agent.migration().cluster.view();
+            let guests = writers(agent.migration(), &view, &[volume]).await?;
+            in_one_pause(&agent, &guests, async { Ok(draft.catch_up().await?) }).await
+        };
+        // Without a receiver, the draft is dropped.
+        let _ = sender.send(last_pass.await);
+    });
+    caught_up.await.unwrap_or_else(|_| Err(StepError::Busy("the copy was interrupted: try again".into())))
+}
+
+/// Like [`while_paused`], but fails if one of the guests has run nevertheless, as in a shutdown or reboot that had begun.
+async fn in_one_pause<T>(
+    agent: &Arc<dyn Agent>,
+    guests: &[&Instance],
+    work: impl Future<Output = Result<T, StepError>>,
+) -> Result<T, StepError> {
+    let ctx = agent.migration();
+    let watched = async {
+        let before = states(ctx, guests).await.filter(|all| !all.contains(&State::Running));
+        let done = work.await?;
+        if before.is_none() || before != states(ctx, guests).await {
+            let why = "a guest did not stay paused while its volumes were captured: try again";
+            return Err(StepError::Busy(why.into()));
+        }
+        Ok(done)
+    };
+    while_paused(agent, guests, watched).await
+}
+
+/// Returns the instances that can write to the volumes, in the order of their ids.
+async fn writers<'a>(
+    ctx: &Context,
+    view: &'a ClusterState,
+    volumes: &[VolumeId],
+) -> Result<Vec<&'a Instance>, StepError> {
+    let mut all = Vec::new();
+    for id in volumes {
+        all.extend(view.instances.get(&InstanceId(id.0)));
+        if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
+            all.extend(view.instances_with(volume).filter(|user| writes(view, user, volume)));
+            all.extend(ctx.transfers.volume_sender.holders(view, *id).await?);
+        }
+    }
+    all.sort_by_key(|instance| instance.id);
+    all.dedup_by_key(|instance| instance.id);
+    Ok(all)
 }
 
 /// Returns the state of each guest; `None` if one is unknown.

@@ -34,4 +34,8 @@ impl Library for Offered {
             Err(Refusal { why: "this was not offered".into(), passes: false })
         }
     }
+
+    async fn recalled(&self, request: &Request) {
+        self.sender.disturbed(request).await;
+    }
 }

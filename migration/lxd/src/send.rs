@@ -137,7 +137,12 @@ impl Source<'_> {
             PayloadKind::Files | PayloadKind::Disk => config.volume_snapshots.iter().map(|found| &found.name).collect(),
         };
         let wanted = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
-        let point = point.map_or(Point::Now, Point::Snapshot);
+        let moment = match point {
+            None => self.node.sender.take_moment(store, self.payload.volume, basalt_storage::Recurrence::Once).await,
+            Some(_) => Ok(None),
+        };
+        let moment = moment.map_err(refused)?;
+        let point = point.or(moment.as_ref().map(|moment| moment.snapshot)).map_or(Point::Now, Point::Snapshot);
         let again = (*runs && answer.comes_twice()).then_some(point);
         let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
         let main = shift(&self.view(store, point).await?);
@@ -283,6 +288,7 @@ fn of_instance(found: &instance::Snapshot) -> Snapshot {
         architecture: basalt_model::architecture::number(&found.architecture).unwrap_or_default(),
         stateful: false,
         created: Some(micros(&found.created_at) / 1_000_000),
+        created_micros: Some(micros(&found.created_at)),
         used: Some(micros(&found.last_used_at) / 1_000_000),
         expires: Some(micros(&found.expires_at) / 1_000_000),
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_driver::State;
 use basalt_step::StepError;
+use basalt_storage::Recurrence;
 use basalt_transfer::volume::standby::{RoundRequest, original, prepare};
 
 use crate::context::Agent;
-use crate::pause::{states, while_paused};
+use crate::pause::PreparedSnapshots;
 
 /// How long some volumes stay locked during the wait for the others.
 const LOCKING: Duration = Duration::from_secs(60);
@@ -32,16 +32,7 @@ pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(
     }
     guests.sort_by_key(|guest| guest.id);
     guests.dedup_by_key(|guest| guest.id);
-    let take = async {
-        let before = states(ctx, &guests).await.filter(|all| !all.contains(&State::Running));
-        for (store, wanted) in stores.iter().zip(&request.states) {
-            store.snapshots.take(wanted.volume, wanted.state).await?;
-        }
-        // A start or shutdown that had already begun lets a guest run.
-        if before.is_none() || before != states(ctx, &guests).await {
-            return Err(StepError::Busy("a guest did not stay paused while its volumes were captured".into()));
-        }
-        Ok(())
-    };
-    while_paused(agent, &guests, take).await
+    let snapshots = stores.into_iter().zip(&request.states);
+    let snapshots = snapshots.map(|(store, wanted)| (store, wanted.volume, wanted.state)).collect();
+    PreparedSnapshots::new(ctx, &guests, snapshots, Recurrence::Regular).await?.take(agent, &guests).await
 }

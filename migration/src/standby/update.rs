@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::instance::Kind;
+use basalt_model::level::LEVEL_11;
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
@@ -34,6 +35,8 @@ pub(super) struct Update<'a> {
     /// What this round brings, and as of when.
     pub(super) next: Copied,
     pub(super) moment: Moment,
+    /// Whether the owner takes the state of a round as a copy of the files, which shows the same moment as the others.
+    owner_copies: bool,
     _held: VolumeGuard,
 }
 
@@ -57,7 +60,12 @@ impl<'a> Update<'a> {
         let unfit = former.as_ref().filter(|_| found.is_some()).and_then(|former| former.unfit.clone());
         let (had, next) = (store.snapshots.list(id).await?, Copied { disk: original.disk, state, unfit });
         let (kept, moment) = (BTreeSet::new(), Moment::now(&ctx.clock));
-        let mut update = Update { ctx, original, id, store, found, had, kept, former, next, moment, _held };
+        // An earlier release would keep the guests paused for the whole copy.
+        let owner_copies = original.kind == PoolKind::Dir
+            && original.content == Content::Files
+            && ctx.cluster.view().feature_level >= LEVEL_11;
+        let mut update =
+            Update { ctx, original, id, store, found, had, kept, former, next, moment, owner_copies, _held };
         if state.is_some() {
             update.drop_unfinished().await?;
         }
@@ -82,8 +90,13 @@ impl<'a> Update<'a> {
 
     /// Returns the state that the owner has to take beforehand.
     pub(super) fn wanted(&self) -> Option<RoundState> {
-        let state = self.next.state.filter(|_| self.original.kind.copies_at_once())?;
-        Some(RoundState { volume: self.original.id, state, have: self.had.clone() })
+        let state = self.next.state?;
+        let volume = self.original.id;
+        if self.owner_copies {
+            // Files are compared by their checksums, so the owner needs no earlier state.
+            return Some(RoundState { volume, state, have: Vec::new() });
+        }
+        self.original.kind.copies_at_once().then(|| RoundState { volume, state, have: self.had.clone() })
     }
 
     /// Fetches what the copy is missing.
@@ -128,6 +141,10 @@ impl<'a> Update<'a> {
             // The owner takes this snapshot for this copy, and the next copy is based on it.
             let state = self.next.state.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
             snapshots.push((state, state));
+        } else if self.owner_copies
+            && let Some(state) = self.next.state
+        {
+            return Ok(Selection { point: Point::Snapshot(state), snapshots });
         } else if let Some(vm) = root.filter(|root| root.spec.kind == Kind::VirtualMachine) {
             // Where a snapshot takes as long as a copy, the VM would have to wait for each one.
             let newest = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();

@@ -29,7 +29,13 @@ pub trait Library: Send + Sync + Debug {
     async fn recalled(&self, _request: &Request) {
         std::future::pending().await
     }
+
+    /// Called once if an exported volume waits for its receiver, which may be cut off for minutes.
+    fn stalled(&self, _request: &Request) {}
 }
+
+/// How long a receiver may keep a transfer waiting before that is reported to the [`Library`].
+const STALL_LIMIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A volume that can be read.
 #[derive(Debug)]
@@ -57,6 +63,8 @@ pub enum Freeze {
     Always,
     /// If possible, and under this id. It stays as the base for the next round of a move, until the [`Library`] removes it.
     Keep(SnapshotId),
+    /// The [`Library`] has taken this snapshot, and removes it with the export.
+    Taken(SnapshotId),
 }
 
 /// Answers one request.
@@ -92,6 +100,7 @@ pub(crate) async fn send(
     packing.set(export.compress);
     let frozen = match (request.point, export.freeze) {
         (Some(_), _) | (None, Freeze::Never) => None,
+        (None, Freeze::Taken(snapshot)) => Some(snapshot),
         (None, need) => match freeze(&export.store, scratch, request.source, need).await {
             Ok(snapshot) => Some(snapshot),
             Err(error) if need == Freeze::Always => {
@@ -107,12 +116,21 @@ pub(crate) async fn send(
     };
     let keeps = frozen.map(Freeze::Keep) == Some(export.freeze);
     let source = Source { store: &export.store, request, is_described, keeps };
+    let report_stall = async {
+        window.until_stalled(STALL_LIMIT).await;
+        library.stalled(request);
+        std::future::pending().await
+    };
     let sent = tokio::select! {
         biased;
         sent = source.send(frozen, &mut input, &mut output) => sent,
         () = &mut over => Ok(()),
+        never = report_stall => never,
     };
-    if let Some(frozen) = frozen.filter(|_| !keeps) {
+    if let Some(frozen) = frozen
+        && !keeps
+        && export.freeze != Freeze::Taken(frozen)
+    {
         scratch.end(&export.store, request.source, frozen).await;
     }
     sent
@@ -134,6 +152,7 @@ async fn export_volume(library: &dyn Library, request: &Request) -> Result<(Volu
 async fn freeze(store: &Store, scratch: &Scratch, volume: VolumeId, need: Freeze) -> Result<SnapshotId, Error> {
     let snapshot = match need {
         Freeze::Keep(snapshot) => scratch.add(volume, snapshot).await.map(|()| snapshot)?,
+        Freeze::Taken(snapshot) => return Ok(snapshot),
         Freeze::Never | Freeze::IfPossible | Freeze::Always => scratch.begin(volume).await?,
     };
     match store.snapshots.take(volume, snapshot).await {

@@ -13,6 +13,7 @@
 //! [`Pools::lock`]: basalt_pools::Pools::lock
 
 mod estimate;
+mod moment;
 mod request;
 mod sender;
 pub mod standby;
@@ -33,8 +34,9 @@ use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 use crate::{FetchOptions, Here, Link, StreamFormat, Target};
 
 pub use estimate::StandbyCopy;
+pub use moment::Moment;
 use request::VolumeRequest;
-pub use sender::VolumeSender;
+pub use sender::{Freezer, VolumeSender};
 
 /// Time between two looks at volumes with leftovers that are in use.
 const LATER: Duration = Duration::from_secs(30);
@@ -99,7 +101,7 @@ pub async fn bring(
         let at_once = record.is_some_and(|pool| pool.kind.copies_at_once()) || store.has_layers(source.volume).await;
         let _held = ctx.volume_sender.hold(&ask, at_once).await?;
         ctx.volume_sender.stays(source.volume)?;
-        return Ok(store.streams.copy(source.volume, &source.selection, to, progress).await?);
+        return ctx.volume_sender.copy_in_pool(store, source.volume, &source.selection, to, progress).await;
     }
     // A storage volume that moves on its own gets a new id.
     if to.id == source.volume || view.volumes.get(&to.id).and_then(|new| new.copies()).is_some_and(|copy| copy.moves) {

@@ -12,6 +12,7 @@ use basalt_backup::targets::BackupTargets;
 use basalt_controller::health::Heartbeats;
 use basalt_driver::Drivers;
 use basalt_lxd_migration::{NodeMigrations, Rsync};
+use basalt_migration::lease::Leases;
 use basalt_migration::pause_lock::Paused;
 use basalt_model::Cluster;
 use basalt_pools::Pools;
@@ -37,6 +38,7 @@ use crate::adapter::files::AllFiles;
 use crate::adapter::guests::NodeGuests;
 use crate::adapter::images::NodeImages;
 use crate::adapter::membership::NodeMembership;
+use crate::adapter::own_guests::WithOwnGuests;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::adapter::volumes::NodeVolumes;
 use crate::announce::Abilities;
@@ -94,9 +96,11 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let others = Arc::new(PeerLiveStates::new(cluster.clone(), peers.clone()));
     let standbys = standbys((&cluster, &pools, &peers), &clock);
     let telemetry = telemetry(config, (others, standbys), &networks, (&samples, &heartbeats, &space));
-    let (membership, identity) = membership(config, &raft, &clock, facts, &abilities);
+    let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
-    let tasks = tasks((&cluster, &pools, &peers), &image_cache, &remotes, shutdown);
+    let leases = Arc::<Leases>::default();
+    let shown: Arc<dyn Cluster> = Arc::new(WithOwnGuests { cluster: cluster.clone(), leases: leases.clone() });
+    let tasks = tasks((&shown, &pools, &peers), &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
@@ -131,7 +135,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         incoming_volumes,
         samples,
         heartbeats,
-        leases: Arc::default(),
+        leases,
         paused,
         guarding: engine::guard_settings(config),
         space,
@@ -192,6 +196,7 @@ fn telemetry(
 fn membership(
     config: &Config,
     raft: &Arc<RaftCluster>,
+    peers: &Arc<PeerClient>,
     clock: &Clock,
     facts: HostFacts,
     abilities: &Abilities,
@@ -199,6 +204,7 @@ fn membership(
     let (identified, identity) = tokio::sync::watch::channel(raft.identity());
     let membership = NodeMembership {
         raft: raft.clone(),
+        peers: peers.clone(),
         clock: clock.clone(),
         facts,
         abilities: abilities.clone(),
@@ -275,7 +281,13 @@ fn volume_sender(
     supervisor: &Supervisor,
 ) -> Arc<VolumeSender> {
     let (cluster, pools) = (cluster.clone(), pools.clone());
-    Arc::new(VolumeSender { cluster, pools, drivers: drivers.clone(), supervisor: supervisor.clone() })
+    Arc::new(VolumeSender {
+        cluster,
+        pools,
+        drivers: drivers.clone(),
+        supervisor: supervisor.clone(),
+        freezer: Default::default(),
+    })
 }
 
 /// Builds what long-running work needs.

@@ -101,6 +101,8 @@ pub(crate) struct Node {
     pub(crate) incoming_volumes: Arc<IncomingVolumes>,
     /// Volumes of the other member, for the next agent.
     pub(crate) exported: Option<Arc<basalt_transfer::Sessions>>,
+    /// Runs the commands of the next agent.
+    pub(crate) runner: Arc<dyn CommandRunner>,
     /// Sends the volumes that the last agent has opened.
     sender: Mutex<Option<Arc<VolumeSender>>>,
 }
@@ -121,12 +123,25 @@ impl Node {
         let (host, vms) = (FakeHost::new(), FakeHost::new());
         let (fetch, incoming_volumes) = (Arc::default(), Arc::new(IncomingVolumes::new(cluster.clone())));
         let (stays, steps, sender) = Default::default();
-        Node { cluster, host, vms, stays, steps, dir, shutdown, fetch, incoming_volumes, exported: None, sender }
+        Node {
+            cluster,
+            host,
+            vms,
+            stays,
+            steps,
+            dir,
+            shutdown,
+            fetch,
+            incoming_volumes,
+            exported: None,
+            runner: Arc::new(HostRunner),
+            sender,
+        }
     }
 
     pub(crate) fn start_agent(&self) -> Arc<Agent> {
         let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(self.host.clone()));
-        let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
+        let runner = self.runner.clone();
         let supervisor = Supervisor::new(self.shutdown.clone());
         let store = ImageStore::new(self.dir.path().join("images"));
         let pools = Arc::new(Pools::new(StorageHost {
@@ -144,6 +159,7 @@ impl Node {
             pools: pools.clone(),
             drivers: drivers.clone(),
             supervisor: supervisor.clone(),
+            freezer: Default::default(),
         });
         *self.sender.lock().unwrap() = Some(volume_sender.clone());
         let agent = Agent::new(Context {

@@ -13,7 +13,12 @@ use crate::agent::bed::{ME, Node, pool};
 
 impl Node {
     /// Copies `source` to `pool`, with the snapshot if one is given.
-    fn copy(&self, source: InstanceId, snapshot: Option<SnapshotId>, pool: &str) -> (InstanceId, Option<SnapshotId>) {
+    pub(crate) fn copy(
+        &self,
+        source: InstanceId,
+        snapshot: Option<SnapshotId>,
+        pool: &str,
+    ) -> (InstanceId, Option<SnapshotId>) {
         let mut copy = testing::instance(&format!("copy-in-{pool}"));
         let new = snapshot.map(|_| SnapshotId(uuid::Uuid::now_v7()));
         let snapshots = snapshot.into_iter().zip(new).collect();

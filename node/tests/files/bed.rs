@@ -163,6 +163,7 @@ impl Bed {
             pools: pools.clone(),
             drivers: drivers.clone(),
             supervisor: supervisor.clone(),
+            freezer: Default::default(),
         });
         let agent = Agent::new(Context {
             volume_sender,

@@ -13,13 +13,23 @@
 //! can [fence](crate::command::FailoverCommand::Fence) it: then others also take over what nobody guards there.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::instance::{Instance, Intent};
-use crate::level::LEVEL_10;
+use crate::level::{LEVEL_10, LEVEL_11};
+use crate::member::voting::has_three_voters;
 use crate::volume::Content;
+use crate::warning::{Cause, Kind, Status};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Timestamp, VolumeId, keys};
+
+/// A standby copy is too old for an automatic failover after so many intervals, and this time.
+const COPY_INTERVALS: u32 = 3;
+const COPY_GRACE: Duration = Duration::from_secs(60);
+
+/// Why a cluster with fewer than three voters has no automatic failover.
+pub const NEEDS_THIRD_MEMBER: &str = "it needs a third member that can vote: add one";
 
 /// Identifies the decisions of one leader. It begins a new round whenever the outcome of a decision is unknown, so that
 /// decisions still in transit are refused.
@@ -74,6 +84,46 @@ impl Instance {
 }
 
 impl ClusterState {
+    /// Says why no other member would take over an instance by itself if its member were lost now. Only without an
+    /// obstacle is its guest stopped for a lease. Does not ask whether the instance [wants](Self::wants_failover) that.
+    pub fn automatic_failover_obstacle(&self, instance: &Instance) -> Option<String> {
+        if let Some(why) = self.stays_with_member(instance) {
+            return Some(why);
+        }
+        if !has_three_voters(self) {
+            return Some(NEEDS_THIRD_MEMBER.to_owned());
+        }
+        let mut successors = self.successors_of(instance);
+        successors.retain(|node| self.online(*node));
+        if successors.is_empty() {
+            return Some("no member that has its data is online".to_owned());
+        }
+        let are_late = successors.iter().all(|node| self.has_late_copy(*node, instance));
+        are_late.then(|| "its standby copies are missing or too old: see `basalt warning list`".to_owned())
+    }
+
+    /// Whether a member has reported that its copy is older than [`Self::max_copy_age`].
+    fn has_late_copy(&self, node: NodeId, instance: &Instance) -> bool {
+        let cause = Cause {
+            kind: Kind::StandbyCopy,
+            project: Some(instance.project.clone()),
+            entity: format!("/1.0/instances/{}", instance.name),
+            node: Some(node),
+        };
+        self.warnings.values().any(|warning| warning.cause == cause && warning.status != Status::Resolved)
+    }
+
+    /// Returns the interval between the standby copies of an instance.
+    pub fn copy_interval(&self, instance: &Instance) -> Duration {
+        let key = keys::instance::REPLICATION_INTERVAL;
+        Duration::from_secs(key.read(self.config_value(&instance.project, &instance.spec, key.name())))
+    }
+
+    /// Returns the age beyond which a standby copy has a warning, and is only started if an operator fences the owner.
+    pub fn max_copy_age(&self, instance: &Instance) -> Duration {
+        self.copy_interval(instance) * COPY_INTERVALS + COPY_GRACE
+    }
+
     /// Says why no other member could take over an instance, whatever happens to its own one.
     pub fn stays_with_member(&self, instance: &Instance) -> Option<String> {
         if self.standbys_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
@@ -135,13 +185,16 @@ impl ClusterState {
         }
         let group = self.group_of(instance);
         let changes = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
-        let pool = group.ids().filter(changes).find_map(|id| self.dir_pool_of(id)).filter(|_| group.needs_one_moment());
+        let is_mixed = group.needs_one_moment() && self.feature_level < LEVEL_11;
+        let pool = if is_mixed { group.ids().filter(changes).find_map(|id| self.dir_pool_of(id)) } else { None };
         let mixed = pool.map(|pool| {
-            format!("standby copies of files in dir pool {pool} are not from one moment: use a zfs or btrfs pool")
+            format!("standby copies of files in dir pool {pool} are not from one moment until all members are upgraded")
         });
         let local = self.bound_devices(&instance.project, &instance.spec).into_iter();
         let local = local.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
-        mixed.into_iter().chain(local).collect()
+        let lacks_voters = self.wants_failover(instance) && !has_three_voters(self);
+        let voters = lacks_voters.then(|| format!("the instance does not fail over by itself: {NEEDS_THIRD_MEMBER}"));
+        voters.into_iter().chain(mixed).chain(local).collect()
     }
 
     fn wants_copies(&self, instance: &Instance) -> bool {

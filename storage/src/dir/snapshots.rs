@@ -11,12 +11,23 @@ use super::layers::Stored;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem, shift};
+use crate::{
+    Attached, Draft, Error, Guid, Point, Progress, ROOTFS, Recurrence, Snapshots, TreeView, disk, filesystem, shift,
+};
 
 #[async_trait]
 impl Snapshots for DirStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.cancellable("take snapshot", move |inner, cancellation| inner.take(id, snapshot, cancellation)).await
+    }
+
+    async fn draft(
+        &self,
+        id: VolumeId,
+        recurrence: Recurrence,
+        progress: &Progress,
+    ) -> Result<Option<Box<dyn Draft>>, Error> {
+        self.begin_draft(id, recurrence, progress).await
     }
 
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error> {
@@ -38,7 +49,9 @@ impl Snapshots for DirStore {
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.blocking("remove snapshot", move |inner| {
             let directory = inner.snapshots(id)?;
-            inner.discard(&directory.join(snapshot.to_string()), "remove snapshot")?;
+            let path = directory.join(snapshot.to_string());
+            inner.keep_as_spare(id, snapshot, &path);
+            inner.discard(&path, "remove snapshot")?;
             // Fails if other snapshots remain, or if the directory is gone already.
             let _ = std::fs::remove_dir(directory);
             inner.merge_layers(id);
@@ -122,6 +135,17 @@ impl Inner {
     }
 
     fn take(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<(), Error> {
+        self.take_with(id, snapshot, cancellation, &mut |to| self.copy_state((id, Point::Now), to, true, &mut |_| {}))
+    }
+
+    /// Takes a snapshot whose `content` is put into a new directory. That returns whether it has layers.
+    pub(super) fn take_with(
+        &self,
+        id: VolumeId,
+        snapshot: SnapshotId,
+        cancellation: &Cancellation,
+        content: &mut dyn FnMut(&Path) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
         self.require(id)?;
         let all = self.snapshots_of(id)?;
         if all.iter().any(|stamp| stamp.snapshot == snapshot) {
@@ -133,7 +157,7 @@ impl Inner {
         self.discard(&target, "remove incomplete snapshot")?;
         let number = all.last().map_or(1, |stamp| stamp.number + 1);
         let (temp, begun) = (self.temp_path(), Some(filesystem::now()));
-        let taken = self.copy_state((id, Point::Now), &temp, true, &mut |_| {}).and_then(|layered| {
+        let taken = content(&temp).and_then(|layered| {
             let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun, layered };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             make_directory(&directory, 0o700).map_err(|error| self.failed("make directory", error))?;

@@ -1,5 +1,7 @@
 //! Copies within a dir pool, and the start of builds.
 
+use std::path::Path;
+
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
@@ -20,9 +22,26 @@ impl Streams for DirStore {
     ) -> Result<Attached, Error> {
         let (selection, to, progress) = (selection.clone(), *to, progress.clone());
         self.cancellable("copy volume", move |inner, cancellation| {
-            inner.copy((from, &selection), &to, &progress, cancellation)
+            let mut content = |place: &Path| {
+                inner.copy_state((from, selection.point), place, to.layered, &mut |bytes| progress.add(bytes))
+            };
+            inner.copy_with((from, &selection), &to, &progress, cancellation, &mut content)
         })
         .await
+    }
+
+    async fn rename(
+        &self,
+        from: VolumeId,
+        snapshots: Vec<(SnapshotId, SnapshotId)>,
+        to: &NewVolume,
+    ) -> Result<(), Error> {
+        let selection = Selection { point: Point::Now, snapshots: snapshots.clone() };
+        let new = *to;
+        if !self.blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &new)).await? {
+            self.copy(from, &selection, to, &Progress::new()).await?;
+        }
+        Ok(())
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
@@ -48,12 +67,15 @@ impl Streams for DirStore {
 }
 
 impl Inner {
-    fn copy(
+    /// Copies the selected snapshots to a new volume, whose `content` is put into a new directory. That returns whether it
+    /// has layers.
+    pub(super) fn copy_with(
         &self,
         (from, selection): (VolumeId, &Selection),
         to: &NewVolume,
         progress: &Progress,
         cancellation: &Cancellation,
+        content: &mut dyn FnMut(&Path) -> Result<bool, Error>,
     ) -> Result<Attached, Error> {
         if let Some(attached) = self.existing_or_clean(to)? {
             return Ok(attached);
@@ -74,7 +96,7 @@ impl Inner {
                 let stamp = SnapshotStamp { volume: to.id, snapshot: *new, number, guid, begun, layered };
                 self.stamp_snapshot(&target, stamp)?;
             }
-            self.copy_state((from, selection.point), &staged.volume(), to.layered, &mut copied)
+            content(&staged.volume())
         };
         let done = fill().and_then(|layered| {
             staged.layered = layered;

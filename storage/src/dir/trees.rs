@@ -30,6 +30,9 @@ pub(crate) trait Trees: Debug + Send + Sync {
     /// of each file whose data is copied.
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()>;
 
+    /// Whether a copy shows one moment of a tree that changes.
+    fn copies_at_once(&self) -> bool;
+
     /// Has the copies in a directory on disk, if they are not there already.
     fn sync_copies(&self, directory: &Path) -> io::Result<()>;
 
@@ -79,6 +82,10 @@ impl Trees for PlainDirectories {
         std::fs::symlink_metadata(from)?;
         make_directory(to, 0o700)?;
         copy::volume(from, to, exclude, copied)
+    }
+
+    fn copies_at_once(&self) -> bool {
+        false
     }
 
     fn sync_copies(&self, directory: &Path) -> io::Result<()> {

@@ -73,7 +73,6 @@ fn failover() {
     wait_for_guard(owner).unwrap();
     wait_for_copy(&api, c.name).unwrap();
     wait_for_copy(&api, d.name).unwrap();
-    assert!(owner.basalt(&["info", d.name]).unwrap().contains("dir pool default are not from one moment"));
     group::stall(owner).unwrap();
     wait_for_leases(configured).unwrap();
 

@@ -105,7 +105,7 @@ pub(crate) fn readable(store: &Store, request: &Request) -> Option<Arc<dyn Nativ
 /// Whether the receiver has to describe what it has: there is no state that both have. Where a snapshot is a copy, that is
 /// faster than reading one, too, because both ends keep the checksums of their volumes.
 pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
-    if !request.describes || request.have.is_empty() || export.freeze == Freeze::Never {
+    if !request.describes || request.have.is_empty() || matches!(export.freeze, Freeze::Never | Freeze::Taken(_)) {
         return Ok(request.describes);
     }
     let have: BTreeSet<Guid> = request.have.iter().copied().collect();

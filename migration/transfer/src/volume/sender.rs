@@ -1,21 +1,22 @@
 //! The owner's side: checks, locks and sends a volume of this host.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_driver::{Disk, Drivers, State};
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
+use basalt_model::keys::instance::SECURITY_PRIVILEGED;
 use basalt_model::keys::pool::transfer_rate;
-use basalt_model::pool::Pool;
+use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::volume::{Content, Stage, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::layout::attached_volumes;
 use basalt_pools::{Pools, VolumeGuard};
 use basalt_runtime::{OnExit, Supervisor};
 use basalt_step::StepError;
-use basalt_storage::{Attached, Store};
+use basalt_storage::{Attached, Draft, Point, Recurrence, Store, has_protected_files};
 
 use super::VolumeRequest;
 use crate::export::readable;
@@ -33,6 +34,16 @@ pub struct VolumeSender {
     pub pools: Arc<Pools>,
     pub drivers: Drivers,
     pub supervisor: Supervisor,
+    /// Set by the agent, which is built later and owns this.
+    pub freezer: OnceLock<Weak<dyn Freezer>>,
+}
+
+/// Pauses the guests of this member.
+#[async_trait]
+pub trait Freezer: Send + Sync {
+    /// Lets a draft catch up while every guest that writes to its volume is paused. They are resumed even if this is
+    /// cancelled. The caller has locked the volume.
+    async fn catch_up(self: Arc<Self>, volume: VolumeId, draft: Box<dyn Draft>) -> Result<Box<dyn Draft>, StepError>;
 }
 
 /// Returns the source of a transfer. A root volume has no report yet just after its move, but exists.
@@ -47,8 +58,11 @@ impl Library for VolumeSender {
         let Request { source, epoch, point, target_epoch, .. } = *request;
         let ask = VolumeRequest { source, epoch, point, target_epoch };
         let refused = |why: StepError| Refusal { passes: why.passes(), why: why.to_string() };
-        let (pool, store) = self.find(&ask).await.map_err(refused)?;
+        let (pool, mut store) = self.find(&ask).await.map_err(refused)?;
         let view = self.cluster.view();
+        if streams_lose_flags(&view, &store, request).await {
+            store.native = None;
+        }
         let pool = view.pools.get(&pool);
         let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
         // Whoever reads the volume for long would keep the guest down at the end of its move: see `stays`.
@@ -75,18 +89,23 @@ impl Library for VolumeSender {
         let has_more_rounds = is_round(request) && has_files && readable(&store, request).is_some();
         let freeze = if has_more_rounds { Freeze::Keep(self.until_moved(&store, source)) } else { freeze };
         // Only the target of a move keeps the id.
+        let mut moment = None;
         if request.to != request.source {
             self.stays(source).map_err(refused)?;
+            if point.is_none() {
+                moment = self.take_moment(&store, source, Recurrence::Once).await.map_err(refused)?;
+            }
         }
+        let freeze = moment.as_ref().map_or(freeze, |moment| Freeze::Taken(moment.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new(held) })
+        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((moment, held)) })
     }
 
     /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
     async fn recalled(&self, request: &Request) {
         if request.target_epoch.is_none() && !is_round(request) {
-            return std::future::pending().await;
+            return self.disturbed(request).await;
         }
         // This replica may not show the move yet.
         let mut view = loop {
@@ -344,6 +363,24 @@ impl VolumeSender {
             }
         }
         Ok(false)
+    }
+}
+
+/// Whether a volume has immutable or append-only files, whose flags a Btrfs stream does not carry. Only privileged
+/// containers can set them, so others are spared the search. A volume that moves on its own may have been attached to one.
+async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Request) -> bool {
+    let Some(volume) = view.volume(request.source) else { return false };
+    let is_privileged = |user: &&Instance| SECURITY_PRIVILEGED.of(&view.expanded_config(&user.project, &user.spec));
+    let moves_alone = view.volumes.get(&request.to).and_then(|new| new.copies()).is_some_and(|copy| copy.moves);
+    let is_on_btrfs = volume.pool().is_some_and(|pool| pool.kind == PoolKind::Btrfs);
+    if !is_on_btrfs || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
+    {
+        return false;
+    }
+    // The transfer reports a volume that cannot be read.
+    match store.snapshots.view(request.source, request.point.map_or(Point::Now, Point::Snapshot)).await {
+        Ok(files) => has_protected_files(files).await,
+        Err(_) => false,
     }
 }
 

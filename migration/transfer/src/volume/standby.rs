@@ -4,8 +4,9 @@
 
 mod round;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,10 +17,11 @@ use basalt_model::member::Health;
 use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_pools::{Pools, VolumeGuard};
 use basalt_step::StepError;
-use basalt_storage::Store;
+use basalt_storage::{Point, Recurrence, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
+use crate::export::{keep_checksums, state};
 use crate::volume::{VolumeRequest, VolumeSender};
 use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
 
@@ -63,9 +65,24 @@ impl Library for Exporter {
         }
     }
 
+    fn stalled(&self, request: &Request) {
+        self.slots.release(request.to);
+    }
+
     async fn recalled(&self, request: &Request) {
         let Some(keeper) = self.keeper(request) else { return self.sender.recalled(request).await };
-        let (pools, cluster) = (&self.sender.pools, &self.sender.cluster);
+        tokio::select! {
+            () = self.sender.disturbed(request) => {}
+            () = self.unwanted(keeper, request) => {}
+        }
+    }
+}
+
+impl Exporter {
+    /// Waits until the copy is no longer wanted, or another operation needs the whole volume.
+    async fn unwanted(&self, keeper: NodeId, request: &Request) {
+        let pools = &self.sender.pools;
+        let cluster = &self.sender.cluster;
         // Until then, whoever changes the volume keeps this request waiting.
         drop(pools.lock(request.source).read().await);
         loop {
@@ -80,9 +97,7 @@ impl Library for Exporter {
             }
         }
     }
-}
 
-impl Exporter {
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
     fn named(&self, why: &StepError) -> String {
         let (view, me) = (self.sender.cluster.view(), self.sender.cluster.standing().me);
@@ -99,7 +114,7 @@ impl Exporter {
     async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
         let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
-        let acquired = self.slots.wait(!request.describes && request.have.is_empty()).await;
+        let acquired = self.slots.wait(request.to, !request.describes && request.have.is_empty()).await;
         // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
         let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
         let ask = VolumeRequest { source, epoch, point, target_epoch: None };
@@ -119,10 +134,25 @@ impl Exporter {
         }
         // Only now: whoever removes a snapshot looks for that.
         drop(held);
-        let freeze = if at_once { Freeze::Always } else { Freeze::Never };
+        let moment = match point {
+            None => self.sender.take_moment(&store, source, Recurrence::Regular).await?,
+            Some(_) => None,
+        };
+        let taken = moment.as_ref().map(|moment| moment.snapshot);
+        // The next transfer reuses the files of this snapshot, and then reads only those that have changed.
+        if let Some(snapshot) = taken.or(point.filter(|point| RoundState::is_marked(*point)))
+            && request.describes
+        {
+            keep_checksums(state(&store, source, Point::Snapshot(snapshot)).await?).await;
+        }
+        let freeze = match taken {
+            Some(snapshot) => Freeze::Taken(snapshot),
+            None if at_once => Freeze::Always,
+            None => Freeze::Never,
+        };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((exported, sent, acquired)) })
+        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((moment, exported, sent, acquired)) })
     }
 }
 
@@ -152,22 +182,44 @@ pub async fn lock_without(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> 
 struct SendSlots {
     all: Arc<Semaphore>,
     first: Arc<Semaphore>,
+    /// The slot of the transfer to each copy.
+    taken: Mutex<BTreeMap<VolumeId, Weak<Slot>>>,
 }
+
+/// The permits of one transfer.
+type Slot = Mutex<Vec<OwnedSemaphorePermit>>;
 
 impl Default for SendSlots {
     fn default() -> Self {
-        SendSlots { all: Arc::new(Semaphore::new(AT_ONCE)), first: Arc::new(Semaphore::new(AT_ONCE - 1)) }
+        SendSlots {
+            all: Arc::new(Semaphore::new(AT_ONCE)),
+            first: Arc::new(Semaphore::new(AT_ONCE - 1)),
+            taken: Mutex::default(),
+        }
     }
 }
 
 impl SendSlots {
-    async fn wait(&self, is_first: bool) -> Vec<OwnedSemaphorePermit> {
+    async fn wait(&self, copy: VolumeId, is_first: bool) -> Arc<Slot> {
         let mut acquired = Vec::new();
         for permits in is_first.then_some(&self.first).into_iter().chain([&self.all]) {
             // Nobody closes them.
             acquired.extend(permits.clone().acquire_owned().await);
         }
-        acquired
+        let slot = Arc::new(Mutex::new(acquired));
+        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        taken.retain(|_, slot| slot.strong_count() > 0);
+        taken.insert(copy, Arc::downgrade(&slot));
+        slot
+    }
+
+    /// Frees the slot of a transfer that waits for its receiver. If that returns, the transfer ends without a slot: it
+    /// holds locks, for which those with a slot may wait.
+    fn release(&self, copy: VolumeId) {
+        let slot = self.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&copy);
+        if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
+            slot.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        }
     }
 }
 
@@ -294,9 +346,12 @@ mod tests {
     #[tokio::test]
     async fn first_copies_leave_a_turn_to_the_others() {
         let slots = SendSlots::default();
-        let _sent: Vec<_> = (1..AT_ONCE).map(|_| slots.wait(true).now_or_never().expect("there are turns")).collect();
-        assert!(slots.wait(true).now_or_never().is_none());
-        assert!(slots.wait(false).now_or_never().is_some());
+        let take = |copy: usize, is_first| slots.wait(VolumeId(Uuid::from_u128(copy as u128)), is_first).now_or_never();
+        let _sent: Vec<_> = (1..AT_ONCE).map(|copy| take(copy, true).expect("there are turns")).collect();
+        assert!(take(AT_ONCE, true).is_none());
+        assert!(take(AT_ONCE, false).is_some());
+        slots.release(VolumeId(Uuid::from_u128(1)));
+        assert!(take(AT_ONCE, true).is_some(), "a transfer that waits for its receiver holds no slot");
     }
 
     #[tokio::test]

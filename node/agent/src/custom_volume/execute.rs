@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basalt_migration::failover::preserve;
 use basalt_migration::pause::LockedVolumes;
+use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, Origin, Report, Stage, Volume};
 use basalt_model::{PoolName, SnapshotId, StateView, VolumeId};
 use basalt_pools::layout::{custom_volume, volume_accounting};
@@ -95,10 +96,16 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
     }
 }
 
-/// Takes a snapshot. A disk that the pool copies non-atomically contains a corrupt file system if VMs write to it meanwhile.
+/// Takes a snapshot. If the pool copies the volume, the guests that write to it are paused: otherwise a disk contains a corrupt
+/// file system, and files are from different moments.
 async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
-    let at_once = volume.pool().is_some_and(|pool| pool.kind.copies_at_once());
-    if volume.content() == Content::Block && !at_once {
+    let is_copied = volume.pool().is_some_and(|pool| match volume.content() {
+        Content::Block => !pool.kind.copies_at_once(),
+        // A shared pool freezes the file system itself.
+        Content::Files => pool.kind == PoolKind::Dir,
+        Content::Iso => false,
+    });
+    if is_copied {
         let locked = LockedVolumes::lock(&agent.migration, volume.state, &[(volume.id, snapshot)]).await?;
         return locked.take(&agent.for_migration()).await;
     }

@@ -1,0 +1,439 @@
+//! A copy of a tree that is brought up to date in passes, each of which copies only what has changed since the one before.
+//!
+//! An entry is unchanged if it has the same inode and the same time of its last change, which nobody can set. A pass over a
+//! tree that nobody writes to makes the copy exact, whatever happened during earlier passes. It costs one `lstat` for each
+//! unchanged entry, spread over several threads. Everything here blocks.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ffi::OsString;
+use std::io;
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::fs::{self, AtFlags, Stat};
+use rustix::io::Errno;
+
+use super::{Copy, SELINUX_LABEL, copy_attributes, copy_root};
+use crate::cancellation::Cancellation;
+use crate::confined::flags::Flags;
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, check_depth};
+use crate::{Progress, filesystem};
+
+/// Entries that a thread checks at once.
+const CHUNK_ENTRIES: usize = 1024;
+/// Fewer chunks are not worth a thread.
+const CHUNKS_PER_THREAD: usize = 16;
+const MAX_THREADS: usize = 8;
+
+/// What is known of the copy. After an error, both can only be discarded.
+#[derive(Debug, Default)]
+pub(crate) struct Mirror {
+    /// By their paths. Each comes before those in it.
+    directories: BTreeMap<PathBuf, Directory>,
+    /// When the source was last synced, by the clock of its file system. Later times of change prove nothing: another
+    /// change can get the same time, and a write to a mapped page that is already dirty gets none.
+    synced: (i64, u32),
+}
+
+/// One pass.
+#[derive(Debug)]
+pub(crate) struct Pass<'a> {
+    pub(crate) source: &'a Path,
+    /// An empty directory at the first pass. It is on the file system of the source.
+    pub(crate) target: &'a Path,
+    /// Names in the top directory that are neither copied nor removed.
+    pub(crate) exclude: &'a [&'a str],
+    pub(crate) writers: Writers,
+    pub(crate) progress: &'a Progress,
+    pub(crate) cancellation: &'a Cancellation,
+}
+
+/// What those who write to the source do during a pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writers {
+    Running,
+    Paused,
+}
+
+#[derive(Debug, Default)]
+struct Directory {
+    /// Of its list of names, and its attributes.
+    state: State,
+    /// Everything but directories, sorted by name.
+    entries: Vec<Entry>,
+    subdirectories: BTreeSet<OsString>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    name: OsString,
+    state: State,
+    has_other_names: bool,
+}
+
+/// How the copy of an entry relates to its original.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Missing,
+    Outdated,
+    Current(Version),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Version {
+    identity: (u64, u64),
+    changed: (i64, u32),
+}
+
+impl State {
+    /// The state of a copy that was just made of an entry with these attributes.
+    fn of_copy(original: &Attributes, synced: (i64, u32)) -> Self {
+        let version = Version { identity: original.identity, changed: original.changed };
+        if original.changed < synced { State::Current(version) } else { State::Outdated }
+    }
+
+    fn is_current(self) -> bool {
+        matches!(self, State::Current(_))
+    }
+
+    /// Marks a current copy as outdated, unless `stat` finds the same version.
+    fn check(&mut self, stat: impl FnOnce() -> Option<Stat>) {
+        let State::Current(version) = *self else { return };
+        let found = stat().map(|stat| Version {
+            identity: (stat.st_dev, stat.st_ino),
+            changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+        });
+        if found != Some(version) {
+            *self = State::Outdated;
+        }
+    }
+}
+
+impl Directory {
+    fn is_current(&self) -> bool {
+        self.state.is_current() && self.entries.iter().all(|entry| entry.state.is_current())
+    }
+}
+
+/// A part of a directory, for one thread.
+struct Chunk<'a> {
+    path: &'a Path,
+    /// That of the directory itself, in its first chunk.
+    state: Option<&'a mut State>,
+    entries: &'a mut [Entry],
+}
+
+impl Chunk<'_> {
+    /// What cannot be inspected counts as changed, so that the attempt to copy it reports the error.
+    fn check(self, source: &Tree) {
+        let directory = source.open_directory(self.path).ok();
+        if let Some(state) = self.state {
+            state.check(|| fs::fstat(directory.as_ref()?).ok());
+        }
+        for Entry { name, state, .. } in self.entries {
+            state.check(|| fs::statat(directory.as_ref()?, name.as_os_str(), AtFlags::SYMLINK_NOFOLLOW).ok());
+        }
+    }
+}
+
+impl Mirror {
+    /// Copies what has changed. The first pass must be one with running writers.
+    pub(crate) fn update(&mut self, pass: &Pass<'_>) -> io::Result<()> {
+        let source = Tree::open(pass.source)?;
+        let target = Tree::open(pass.target)?.forced();
+        copy_root(&source, &target)?;
+        if pass.writers == Writers::Running {
+            // The directory was changed just now.
+            self.synced = target.stat("")?.changed;
+            filesystem::sync(pass.source)?;
+        }
+        self.directories.entry(PathBuf::new()).or_default();
+        self.find_changes(&source);
+        let changed = self.directories.iter().rev().filter(|(_, directory)| !directory.is_current());
+        let mut pending: Vec<PathBuf> = changed.map(|(path, _)| path.clone()).collect();
+        let mut copy = Copy { source: &source, target: &target, linked: self.linked(), reflink: true, exclude: &[] };
+        while let Some(path) = pending.pop() {
+            // It may have been removed with its parent.
+            let Some(mut directory) = self.directories.remove(&path) else { continue };
+            match source.subtree(&path) {
+                Ok(original) => {
+                    let node = original.node("")?;
+                    let is_root = path.as_os_str().is_empty();
+                    if !is_root {
+                        soften(&target.node(&path)?)?;
+                    }
+                    if !directory.state.is_current() {
+                        pending.extend(self.list(pass, &original, &target, &path, &mut directory)?);
+                        directory.state = State::of_copy(node.attributes(), self.synced);
+                    }
+                    self.copy_entries(pass, &original, &mut copy, &path, &mut directory)?;
+                    if !is_root {
+                        copy_attributes(&node, &target.node(&path)?)?;
+                    }
+                }
+                // That has changed its parent, so the next pass removes it.
+                Err(error) if has_vanished(&error) => {}
+                Err(error) => return Err(error),
+            }
+            self.directories.insert(path, directory);
+        }
+        Ok(())
+    }
+
+    /// Marks all entries that have changed.
+    fn find_changes(&mut self, source: &Tree) {
+        let mut chunks = Vec::new();
+        for (path, Directory { state, entries, .. }) in &mut self.directories {
+            let path = path.as_path();
+            let mut parts = entries.chunks_mut(CHUNK_ENTRIES);
+            chunks.push(Chunk { path, state: Some(state), entries: parts.next().unwrap_or_default() });
+            chunks.extend(parts.map(|entries| Chunk { path, state: None, entries }));
+        }
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let threads = chunks.len().div_ceil(CHUNKS_PER_THREAD).min(cpus).min(MAX_THREADS);
+        let queue = Mutex::new(chunks.into_iter());
+        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let work = || {
+            while let Some(chunk) = next() {
+                chunk.check(source);
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..threads {
+                // Without this thread, the others do its work.
+                let _ = std::thread::Builder::new().spawn_scoped(scope, work);
+            }
+            work();
+        });
+    }
+
+    /// Returns a current name of each file that has several. Its other names can be new without a change to the file, if
+    /// their directory was renamed.
+    fn linked(&self) -> HashMap<(u64, u64), PathBuf> {
+        let mut linked = HashMap::new();
+        for (path, directory) in &self.directories {
+            for entry in directory.entries.iter().filter(|entry| entry.has_other_names) {
+                if let State::Current(version) = entry.state {
+                    linked.entry(version.identity).or_insert_with(|| path.join(&entry.name));
+                }
+            }
+        }
+        linked
+    }
+
+    /// Gives a directory the names that its original has now. Returns the new subdirectories, which are still empty.
+    fn list(
+        &mut self,
+        pass: &Pass<'_>,
+        original: &Tree,
+        target: &Tree,
+        path: &Path,
+        directory: &mut Directory,
+    ) -> io::Result<Vec<PathBuf>> {
+        check_depth(path, path.components().count())?;
+        let listed = match original.read_dir("") {
+            Err(error) if has_vanished(&error) => Vec::new(),
+            listed => listed?,
+        };
+        let exclude = if path.as_os_str().is_empty() { pass.exclude } else { &[] };
+        let mut former = std::mem::take(&mut directory.entries).into_iter().peekable();
+        let mut subdirectories = BTreeSet::new();
+        for found in listed.into_iter().filter(|found| !exclude.iter().any(|name| found.name == *name)) {
+            if found.is_dir {
+                subdirectories.insert(found.name);
+                continue;
+            }
+            while let Some(removed) = former.next_if(|entry| entry.name < found.name) {
+                target.remove_all(path.join(removed.name))?;
+            }
+            let known = former.next_if(|entry| entry.name == found.name);
+            let new = Entry { name: found.name, state: State::Missing, has_other_names: false };
+            directory.entries.push(known.unwrap_or(new));
+        }
+        for removed in former {
+            target.remove_all(path.join(removed.name))?;
+        }
+        for removed in directory.subdirectories.difference(&subdirectories) {
+            target.remove_all(path.join(removed))?;
+            self.forget(path.join(removed));
+        }
+        let added: Vec<PathBuf> =
+            subdirectories.difference(&directory.subdirectories).map(|name| path.join(name)).collect();
+        for new in &added {
+            target.mkdir(new, 0o700)?;
+            self.directories.insert(new.clone(), Directory::default());
+        }
+        directory.subdirectories = subdirectories;
+        Ok(added)
+    }
+
+    /// Forgets a directory and all below it.
+    fn forget(&mut self, top: PathBuf) {
+        let mut pending = vec![top];
+        while let Some(path) = pending.pop() {
+            if let Some(directory) = self.directories.remove(&path) {
+                pending.extend(directory.subdirectories.iter().map(|name| path.join(name)));
+            }
+        }
+    }
+
+    /// Copies the entries of a directory that are missing or outdated.
+    fn copy_entries(
+        &self,
+        pass: &Pass<'_>,
+        original: &Tree,
+        copy: &mut Copy<'_>,
+        path: &Path,
+        directory: &mut Directory,
+    ) -> io::Result<()> {
+        for entry in directory.entries.iter_mut().filter(|entry| !entry.state.is_current()) {
+            pass.cancellation.check()?;
+            let path = path.join(&entry.name);
+            if entry.state == State::Outdated {
+                copy.target.remove_all(&path)?;
+            }
+            entry.state = State::Outdated;
+            let node = match original.node(&entry.name) {
+                Ok(node) if node.attributes().kind != NodeKind::Dir => node,
+                Ok(_) => continue,
+                Err(error) if has_vanished(&error) => continue,
+                Err(error) => return Err(error),
+            };
+            match copy.entry(&path, &node, Visit::Enter) {
+                Ok(()) => {
+                    entry.state = State::of_copy(node.attributes(), self.synced);
+                    entry.has_other_names = node.attributes().links > 1;
+                    pass.progress.add(node.attributes().size);
+                }
+                // Its other name has gone, or the guest holds a lease on it, which it now has to give up.
+                Err(error)
+                    if pass.writers == Writers::Running
+                        && (has_vanished(&error) || error.kind() == io::ErrorKind::WouldBlock) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_vanished(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
+}
+
+/// Removes from a copied directory what forbids changes, what new entries would inherit, and what its original may have
+/// lost. It gets its attributes again afterwards.
+fn soften(directory: &Node) -> io::Result<()> {
+    directory.set_flags(Flags::empty())?;
+    for name in directory.xattrs()?.into_iter().filter(|name| name != SELINUX_LABEL) {
+        match directory.remove_xattr(name) {
+            // XFS lists each ACL under two names.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NODATA) => {}
+            removed => removed?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
+    use std::time::Duration;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    /// Describes every entry. Names of one file have the same first name.
+    fn describe(root: &Path) -> Vec<String> {
+        let mut first_names = HashMap::new();
+        let mut lines = Vec::new();
+        let mut add = |path: &Path, node: &Node, visit: Visit| {
+            if visit == Visit::Enter && !path.as_os_str().is_empty() {
+                let Attributes { kind, mode, modified, identity, .. } = *node.attributes();
+                let content = if kind == NodeKind::File { std::fs::read(root.join(path))? } else { Vec::new() };
+                let first = first_names.entry(identity).or_insert_with(|| path.to_owned());
+                let xattrs = node.xattrs()?;
+                lines.push(format!("{path:?} {kind:?} {mode:o} {modified:?} {first:?} {content:?} {xattrs:?}"));
+            }
+            io::Result::Ok(())
+        };
+        Tree::open(root).unwrap().walk(&mut add).unwrap();
+        lines
+    }
+
+    fn update(mirror: &mut Mirror, source: &Path, target: &Path, writers: Writers) {
+        let progress = Progress::new();
+        let cancellation = Cancellation::default();
+        let pass = Pass { source, target, exclude: &[], writers, progress: &progress, cancellation: &cancellation };
+        mirror.update(&pass).unwrap();
+    }
+
+    /// Tries one change. Many fail, as their paths do not exist.
+    fn change(root: &Path, random: &mut StdRng) {
+        let mut path = || {
+            let depth = random.random_range(1..4);
+            (0..depth).fold(root.to_owned(), |path, _| path.join(["a", "b", "c"][random.random_range(0..3)]))
+        };
+        let one = path();
+        let other = path();
+        let _ = match random.random_range(0..12) {
+            0..=2 => std::fs::create_dir_all(one),
+            3..=4 => std::fs::write(one, [random.random::<u8>()]),
+            5..=6 => std::fs::rename(one, other),
+            7 => std::fs::hard_link(one, other),
+            8 => symlink("none/such", one),
+            9 => std::fs::remove_file(&one).or_else(|_| std::fs::remove_dir_all(one)),
+            10 => xattr::set(one, "user.note", b"x"),
+            _ => xattr::remove(one, "user.note"),
+        };
+    }
+
+    #[test]
+    fn a_pass_without_writers_makes_the_copy_exact() {
+        // Each pass with writers syncs the file system, which is free in memory.
+        let source = tempfile::tempdir_in("/dev/shm").unwrap();
+        let target = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut random = StdRng::seed_from_u64(76);
+        let mut mirror = Mirror::default();
+        for round in 0..60 {
+            std::thread::scope(|scope| {
+                scope.spawn(|| (0..100).for_each(|_| change(source.path(), &mut random)));
+                update(&mut mirror, source.path(), target.path(), Writers::Running);
+            });
+            // Lets the clock of the file system advance, so that entries count as unchanged.
+            std::thread::sleep(Duration::from_millis(5));
+            update(&mut mirror, source.path(), target.path(), Writers::Running);
+            (0..10).for_each(|_| change(source.path(), &mut random));
+            update(&mut mirror, source.path(), target.path(), Writers::Paused);
+            assert_eq!(describe(target.path()), describe(source.path()), "round {round}");
+        }
+    }
+
+    #[test]
+    fn only_changed_files_are_copied_again() {
+        let source = tempfile::tempdir_in("/dev/shm").unwrap();
+        let target = tempfile::tempdir_in("/dev/shm").unwrap();
+        std::fs::create_dir(source.path().join("old")).unwrap();
+        for name in ["same", "changed"] {
+            std::fs::write(source.path().join(name), "one").unwrap();
+        }
+        std::fs::hard_link(source.path().join("same"), source.path().join("old/link")).unwrap();
+        std::thread::sleep(Duration::from_millis(20));
+        let mut mirror = Mirror::default();
+        update(&mut mirror, source.path(), target.path(), Writers::Running);
+        let inode = |name: &str| std::fs::metadata(target.path().join(name)).unwrap().ino();
+        let before = inode("same");
+        // The size and the time of modification stay the same.
+        let changed = source.path().join("changed");
+        let modified = changed.metadata().unwrap().modified().unwrap();
+        std::fs::write(&changed, "two").unwrap();
+        std::fs::File::open(&changed).unwrap().set_modified(modified).unwrap();
+        std::fs::rename(source.path().join("old"), source.path().join("new")).unwrap();
+        update(&mut mirror, source.path(), target.path(), Writers::Paused);
+        assert_eq!(describe(target.path()), describe(source.path()));
+        assert_eq!([inode("same"), inode("new/link")], [before; 2]);
+    }
+}

@@ -1,0 +1,216 @@
+//! [Drafts](Draft) of volumes in plain directories. They are in `tmp`, so a crash leaves nothing of them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::{SnapshotId, VolumeId};
+
+use super::stamp::STAMPS;
+use super::temp::TempDirectory;
+use super::{DirStore, Inner, make_directory};
+use crate::cancellation::Cancellation;
+use crate::copy::mirror::{Mirror, Pass, Writers};
+use crate::transfer::CHECKSUMS;
+use crate::{Attached, Draft, Error, NewVolume, Progress, ROOTFS, Recurrence, Selection, shift};
+
+/// Most passes while the guests run. Each copies what has changed during the one before.
+const MAX_PASSES: usize = 3;
+/// After a pass as short as this, another one would not shorten the pause.
+const SHORT_PASS: Duration = Duration::from_millis(500);
+/// How long the files of a regular draft are kept for the next one.
+const SPARE_LIFETIME: Duration = Duration::from_secs(3600);
+/// Checksums are only valid for the inodes that they were computed of, so a draft keeps its own.
+const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS];
+
+/// The files of a draft.
+#[derive(Debug)]
+struct Files {
+    directory: TempDirectory,
+    mirror: Mirror,
+}
+
+impl Files {
+    fn path(&self) -> PathBuf {
+        self.directory.path.join("volume")
+    }
+
+    fn move_to(&self, inner: &Inner, to: &Path) -> Result<(), Error> {
+        std::fs::rename(self.path(), to).map_err(|error| inner.failed("move copy into place", error))
+    }
+}
+
+/// What is kept of regular drafts.
+#[derive(Debug, Default)]
+pub(super) struct RegularDrafts(Mutex<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// Those that are snapshots now.
+    snapshots: BTreeMap<(VolumeId, SnapshotId), Mirror>,
+    /// Those whose snapshots were removed, with the time of that.
+    spares: BTreeMap<VolumeId, (Files, Instant)>,
+}
+
+impl RegularDrafts {
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases the files that no draft has needed for a long time.
+    pub(super) fn expire(&self) {
+        self.lock().spares.retain(|_, (_, since)| since.elapsed() < SPARE_LIFETIME);
+    }
+
+    /// Releases all that is kept for a volume.
+    pub(super) fn forget(&self, id: VolumeId) {
+        let mut kept = self.lock();
+        kept.spares.remove(&id);
+        kept.snapshots.retain(|(volume, _), _| *volume != id);
+    }
+}
+
+#[derive(Debug)]
+struct DirDraft {
+    store: DirStore,
+    id: VolumeId,
+    recurrence: Recurrence,
+    files: Files,
+}
+
+impl DirStore {
+    /// See [`Snapshots::draft`](crate::Snapshots::draft).
+    pub(super) async fn begin_draft(
+        &self,
+        id: VolumeId,
+        recurrence: Recurrence,
+        progress: &Progress,
+    ) -> Result<Option<Box<dyn Draft>>, Error> {
+        let progress = progress.clone();
+        let begin = move |inner: &Inner, cancellation: &Cancellation| {
+            let begun = inner.draft(id, recurrence, &progress, cancellation);
+            // After a failure, the draft may have filled the pool.
+            inner.remove_unused();
+            begun
+        };
+        let Some(files) = self.cancellable("copy volume in use", begin).await? else { return Ok(None) };
+        Ok(Some(Box::new(DirDraft { store: self.clone(), id, recurrence, files })))
+    }
+}
+
+#[async_trait]
+impl Draft for DirDraft {
+    async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error> {
+        let DirDraft { store, id, recurrence, mut files } = *self;
+        let last_pass = move |inner: &Inner, cancellation: &Cancellation| {
+            inner.pass(id, &mut files, Writers::Paused, &Progress::new(), cancellation).map(|()| files)
+        };
+        let files = store.cancellable("copy last changes", last_pass).await?;
+        Ok(Box::new(DirDraft { store, id, recurrence, files }))
+    }
+
+    async fn into_snapshot(self: Box<Self>, snapshot: SnapshotId) -> Result<(), Error> {
+        let DirDraft { store, id, recurrence, files } = *self;
+        let take = move |inner: &Inner, cancellation: &Cancellation| {
+            let mut is_used = false;
+            let taken = inner.take_with(id, snapshot, cancellation, &mut |to| {
+                is_used = true;
+                files.move_to(inner, to).map(|()| false)
+            });
+            let Files { directory, mirror } = files;
+            drop(directory);
+            inner.remove_unused();
+            if taken.is_ok() && is_used && recurrence == Recurrence::Regular {
+                inner.regular_drafts.lock().snapshots.insert((id, snapshot), mirror);
+            }
+            taken
+        };
+        store.cancellable("take snapshot", take).await
+    }
+
+    async fn into_volume(
+        self: Box<Self>,
+        selection: &Selection,
+        to: &NewVolume,
+        progress: &Progress,
+    ) -> Result<Attached, Error> {
+        let DirDraft { store, id, files, .. } = *self;
+        let selection = selection.clone();
+        let to = *to;
+        let progress = progress.clone();
+        let copy = move |inner: &Inner, cancellation: &Cancellation| {
+            let mut content = |place: &Path| files.move_to(inner, place).map(|()| false);
+            let copied = inner.copy_with((id, &selection), &to, &progress, cancellation, &mut content);
+            drop(files);
+            inner.remove_unused();
+            copied
+        };
+        store.cancellable("copy volume", copy).await
+    }
+}
+
+impl Inner {
+    fn draft(
+        &self,
+        id: VolumeId,
+        recurrence: Recurrence,
+        progress: &Progress,
+        cancellation: &Cancellation,
+    ) -> Result<Option<Files>, Error> {
+        self.require(id)?;
+        let root = self.volume(id).join(ROOTFS);
+        if self.abilities.trees.copies_at_once() || !root.is_dir() {
+            return Ok(None);
+        }
+        shift::recover(&root)?;
+        let spare = match recurrence {
+            Recurrence::Once => None,
+            Recurrence::Regular => self.regular_drafts.lock().spares.remove(&id),
+        };
+        let mut files = match spare {
+            Some((files, _)) => files,
+            None => Files { directory: self.temp_directory()?, mirror: Mirror::default() },
+        };
+        if !files.path().exists() {
+            make_directory(&files.path(), 0o700).map_err(|error| self.failed("make directory", error))?;
+        }
+        let mut progress = progress.clone();
+        for _ in 0..MAX_PASSES {
+            let begun = Instant::now();
+            self.pass(id, &mut files, Writers::Running, &progress, cancellation)?;
+            if begun.elapsed() < SHORT_PASS {
+                break;
+            }
+            // Later passes copy the same files again.
+            progress = Progress::new();
+        }
+        Ok(Some(files))
+    }
+
+    fn pass(
+        &self,
+        id: VolumeId,
+        files: &mut Files,
+        writers: Writers,
+        progress: &Progress,
+        cancellation: &Cancellation,
+    ) -> Result<(), Error> {
+        let source = self.volume(id);
+        let target = files.path();
+        let pass = Pass { source: &source, target: &target, exclude: &EXCLUDED, writers, progress, cancellation };
+        files.mirror.update(&pass).map_err(|error| self.failed("copy volume", error))
+    }
+
+    /// Moves a snapshot aside for the next draft, if it was a regular one.
+    pub(super) fn keep_as_spare(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
+        let Some(mirror) = self.regular_drafts.lock().snapshots.remove(&(id, snapshot)) else { return };
+        // After a failure, the caller removes it like any other snapshot.
+        let Ok(temporary) = self.temp_directory() else { return };
+        let files = Files { directory: temporary, mirror };
+        if std::fs::rename(directory, files.path()).is_ok() {
+            self.regular_drafts.lock().spares.insert(id, (files, Instant::now()));
+        }
+    }
+}
