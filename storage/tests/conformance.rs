@@ -8,6 +8,7 @@ mod kernel;
 mod outside;
 mod protected;
 mod quotas;
+mod renames;
 mod shifting;
 mod speed;
 mod zfs;

@@ -1,7 +1,12 @@
 //! Volumes that this member had when it was lost. Another member continued from a standby copy, which may be
 //! missing the latest changes, so they become storage volumes in which users can look for those changes.
+//!
+//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`resume`] finds those that a crash
+//! has left without one.
 
-use std::collections::BTreeMap;
+mod snapshots;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::instance::Instance;
@@ -11,7 +16,7 @@ use basalt_model::{
 };
 use basalt_pools::layout;
 use basalt_step::StepError;
-use basalt_storage::{FoundVolume, NewVolume, Point, Progress, Selection, Store};
+use basalt_storage::{FoundVolume, NewVolume, Store};
 
 use crate::context::Context;
 
@@ -36,32 +41,102 @@ pub async fn volume(
     (store, pool): (&Store, &PoolName),
     found: &FoundVolume,
 ) -> Result<(), StepError> {
-    let id = VolumeId::abandoned(
-        if view.volumes.contains_key(&found.id) { scrambled(found.id) } else { found.id },
-        found.epoch,
-    );
-    let is_lost = found.complete && view.was_abandoned(found.id, found.epoch);
-    if !is_lost || view.volumes.contains_key(&id) || view.volume_tombstones.contains_key(&id) {
+    if !found.complete || !view.was_abandoned(found.id, found.epoch) {
         return Ok(());
     }
-    let (old, project, content, size) = match (view.instances.get(&InstanceId(found.id.0)), view.volumes.get(&found.id))
-    {
-        (Some(Instance { name, project, spec, .. }), _) => {
-            let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
-            (name.as_str(), project, spec.kind.into(), size)
+    let Some(lost) = Lost::new(view, found.id, found.epoch) else { return Ok(()) };
+    let _held = ctx.pools.lock(lost.id).write().await;
+    let snapshots = snapshots::selected(view, store, found.id, lost.id).await?;
+    store.streams.rename(found.id, snapshots, &NewVolume::custom(lost.id, Epoch(1), lost.content, None)).await?;
+    register(ctx, view, store, pool, &lost).await
+}
+
+/// Gives a record to those of this member's `volumes` that were preserved, but have none yet. The next call tries again.
+pub async fn resume(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
+    let view = ctx.cluster.view();
+    for (id, pool) in volumes {
+        if view.volumes.contains_key(id) || view.may_remove(*id, Epoch::default()) || Lost::find(&view, *id).is_none() {
+            continue;
         }
-        (None, Some(old)) if old.content != Content::Iso => (old.name.as_str(), &old.project, old.content, old.size()),
-        // The copy of an ISO image lacks nothing.
-        (None, _) => return Ok(()),
-    };
-    let to = NewVolume::custom(id, Epoch(1), content, None);
-    store.streams.copy(found.id, &Selection::of(Point::Now), &to, &Progress::new()).await?;
+        let Some(_held) = ctx.pools.lock(*id).try_write() else { continue };
+        let registered = async {
+            let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+            let store = ctx.pools.get(pool)?;
+            let is_complete = store.volumes.open(*id).await?.is_some();
+            match Lost::find(&fresh, *id) {
+                Some(lost) if is_complete => register(ctx, &fresh, &store, pool, &lost).await,
+                Some(_) | None => Ok(()),
+            }
+        };
+        if let Err(why) = registered.await {
+            tracing::warn!(volume = %id, %why, "cannot record the preserved volume yet");
+        }
+    }
+}
+
+/// A volume that was lost with this member, and has no record as a preserved one.
+#[derive(Debug)]
+struct Lost<'a> {
+    /// Its id as a preserved volume.
+    id: VolumeId,
+    original: VolumeId,
+    epoch: Epoch,
+    name: &'a str,
+    project: &'a ProjectName,
+    content: Content,
+    size: Option<u64>,
+}
+
+impl<'a> Lost<'a> {
+    /// `None` if there is nothing to preserve.
+    fn new(view: &'a ClusterState, original: VolumeId, epoch: Epoch) -> Option<Self> {
+        let lost = match view.volumes.get(&original) {
+            // The copy of an ISO image lacks nothing.
+            Some(old) if old.content == Content::Iso => return None,
+            Some(old) => Lost {
+                id: VolumeId::abandoned(scrambled(original), epoch),
+                original,
+                epoch,
+                name: old.name.as_str(),
+                project: &old.project,
+                content: old.content,
+                size: old.size(),
+            },
+            None => {
+                let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
+                let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
+                let id = VolumeId::abandoned(original, epoch);
+                Lost { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
+            }
+        };
+        let is_known = view.volumes.contains_key(&lost.id) || view.volume_tombstones.contains_key(&lost.id);
+        (!is_known).then_some(lost)
+    }
+
+    /// Finds the one that is preserved under this id.
+    fn find(view: &'a ClusterState, id: VolumeId) -> Option<Self> {
+        let roots = view.instances.values().map(|instance| (VolumeId::from(instance.id), &instance.pending.abandoned));
+        let custom = view.abandoned_volumes.iter().map(|(volume, epochs)| (*volume, epochs));
+        let all = roots.chain(custom).flat_map(|(volume, epochs)| epochs.iter().map(move |epoch| (volume, *epoch)));
+        all.filter_map(|(volume, epoch)| Lost::new(view, volume, epoch)).find(|lost| lost.id == id)
+    }
+}
+
+/// Makes a preserved volume known to the cluster.
+async fn register(
+    ctx: &Context,
+    view: &ClusterState,
+    store: &Store,
+    pool: &PoolName,
+    lost: &Lost<'_>,
+) -> Result<(), StepError> {
+    let Lost { id, original, epoch, name: old, project, content, size } = *lost;
     let member = view.members.get(&ctx.me).map(|member| member.name.to_string()).unwrap_or_default();
     let volume = CustomVolume {
         id,
         pool: pool.clone(),
         project: view.volume_project(project),
-        name: free_name(view, (pool, ctx.me), (project, old), found.epoch)?,
+        name: free_name(view, (pool, ctx.me), (project, old), epoch)?,
         owner: ctx.me,
         epoch: Epoch(1),
         content,
@@ -74,7 +149,8 @@ pub async fn volume(
         job: JobRecord::default(),
     };
     tracing::warn!(volume = %volume.name, "preserving this member's data from when it was lost");
-    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
+    let snapshots = snapshots::records(view, store, original, &volume).await?;
+    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
     ctx.cluster.propose(Command::Volume(create)).await?;
     Ok(())
 }
@@ -116,7 +192,7 @@ mod tests {
     fn a_volume_that_is_lost_again_and_again_gets_new_ids_and_valid_names() {
         let (state, mut volume) = (ClusterState::default(), testing::volume("default", "data"));
         volume.id = "01a2c707-49d2-76b1-8edd-a5d84c323d56".parse().unwrap();
-        let mut ids = std::collections::BTreeSet::from([volume.id]);
+        let mut ids = BTreeSet::from([volume.id]);
         for _ in 0..30 {
             volume.id = VolumeId::abandoned(scrambled(volume.id), Epoch(1));
             assert!(ids.insert(volume.id) && !volume.id.is_standby());

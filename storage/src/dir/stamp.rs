@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::Guid;
+use crate::confined::Tree;
 
 const POOL: &str = "pool.json";
 const NEW_POOL: &str = ".pool.json.new";
@@ -81,6 +82,11 @@ impl SnapshotStamp {
     /// Writes and syncs it.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         write(&directory.join(SNAPSHOT), self)
+    }
+
+    /// Replaces the stamp of a complete snapshot atomically.
+    pub(super) fn replace(&self, directory: &Path) -> io::Result<()> {
+        Tree::open(directory)?.replace(SNAPSHOT, &serde_json::to_vec(self)?, 0o644)
     }
 }
 
@@ -165,6 +171,11 @@ impl VolumeStamp {
     /// Writes and syncs it.
     pub(super) fn write(&self, volume: &Path) -> io::Result<()> {
         write(&volume.join(VOLUME), self)
+    }
+
+    /// Replaces the stamp of a complete volume atomically.
+    pub(super) fn replace(&self, volume: &Path) -> io::Result<()> {
+        Tree::open(volume)?.replace(VOLUME, &serde_json::to_vec(self)?, 0o644)
     }
 }
 

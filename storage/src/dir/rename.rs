@@ -1,0 +1,111 @@
+//! Gives a volume and its snapshots other ids, without reading their content.
+//!
+//! That takes several steps, so a journal in `snapshots` is written first. From then on the rename is completed, at the
+//! latest when the pool is opened, and always before anything of the volume is removed.
+
+use std::io;
+use std::path::PathBuf;
+
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::ignore_missing;
+use serde::{Deserialize, Serialize};
+
+use super::Inner;
+use super::stamp::{SnapshotStamp, VolumeStamp};
+use crate::confined::Tree;
+use crate::{Error, NewVolume, filesystem};
+
+/// A journal has this name, followed by the old id of its volume.
+const JOURNAL_PREFIX: &str = "rename-";
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Journal {
+    from: VolumeStamp,
+    to: VolumeStamp,
+    /// Old and new id of each snapshot.
+    snapshots: Vec<(SnapshotId, SnapshotId)>,
+}
+
+impl Inner {
+    /// See [`Streams::rename`](crate::Streams::rename). Returns `false` for a disk of layers, which has to be copied.
+    pub(super) fn rename_volume(
+        &self,
+        from: VolumeId,
+        snapshots: Vec<(SnapshotId, SnapshotId)>,
+        to: &NewVolume,
+    ) -> Result<bool, Error> {
+        self.finish_rename(from)?;
+        if self.existing_or_clean(to)?.is_some() {
+            return Ok(true);
+        }
+        let stamp = self.stamp(from)?.ok_or_else(|| Error::not_found(format!("volume {from}")))?;
+        if stamp.layered || to.layered {
+            return Ok(false);
+        }
+        self.regular_drafts.forget(from);
+        let directory = self.base.join("snapshots").join(stamp.snapshots());
+        for found in self.snapshots_of(from)? {
+            if snapshots.iter().all(|(old, _)| *old != found.snapshot) {
+                self.discard(&directory.join(found.snapshot.to_string()), "remove snapshot")?;
+            }
+        }
+        let journal = Journal { from: stamp, to: self.new_stamp(to)?, snapshots };
+        let write = || {
+            let tree = Tree::open(&self.base.join("snapshots"))?;
+            tree.replace(format!("{JOURNAL_PREFIX}{from}"), &serde_json::to_vec(&journal)?, 0o600)?;
+            tree.sync()
+        };
+        write().map_err(|error| self.failed("rename volume", error))?;
+        self.finish_rename(from).map(|()| true)
+    }
+
+    /// Completes the renames that a crash has interrupted.
+    pub(super) fn finish_renames(&self) -> Result<(), Error> {
+        for name in self.names("snapshots")? {
+            if let Some(id) = name.strip_prefix(JOURNAL_PREFIX).and_then(|id| id.parse().ok()) {
+                self.finish_rename(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the rename of the volume with this old id, if one was begun.
+    pub(super) fn finish_rename(&self, from: VolumeId) -> Result<(), Error> {
+        let finish = || {
+            let journal: Journal = match std::fs::read(self.journal(from)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                read => serde_json::from_slice(&read?)?,
+            };
+            self.carry_out(&journal)?;
+            std::fs::remove_file(self.journal(from))?;
+            // A journal that came back could rename a later volume with the old id.
+            Tree::open(&self.base.join("snapshots"))?.sync()
+        };
+        finish().map_err(|error| self.failed("rename volume", error))
+    }
+
+    fn journal(&self, from: VolumeId) -> PathBuf {
+        self.base.join("snapshots").join(format!("{JOURNAL_PREFIX}{from}"))
+    }
+
+    /// Each step can be repeated.
+    fn carry_out(&self, Journal { from, to, snapshots }: &Journal) -> io::Result<()> {
+        let all = self.base.join("snapshots");
+        let directory = all.join(to.snapshots());
+        ignore_missing(std::fs::rename(all.join(from.snapshots()), &directory))?;
+        for (old, new) in snapshots {
+            let place = directory.join(new.to_string());
+            ignore_missing(std::fs::rename(directory.join(old.to_string()), &place))?;
+            if let Some(stamp) = SnapshotStamp::read(&place)? {
+                SnapshotStamp { volume: to.volume, snapshot: *new, guid: Some(stamp.guid()), ..stamp }
+                    .replace(&place)?;
+            }
+        }
+        let place = self.volume(to.volume);
+        ignore_missing(std::fs::rename(self.volume(from.volume), &place))?;
+        // A full volume has no space for its stamp.
+        self.remove_limit(&place)?;
+        to.replace(&place)?;
+        filesystem::sync(&place)
+    }
+}
