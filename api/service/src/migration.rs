@@ -123,12 +123,34 @@ async fn or_refuse<T>(incoming: Box<dyn Incoming>, begun: Result<T, Error>) -> R
     }
 }
 
-/// Whether a snapshot that the other server offers is one that is here already. Servers compare times to the second, and
-/// some do not say them.
+/// Whether a snapshot that the other server offers is one that is here already. Other programs say its time to the second,
+/// or not at all.
 pub(crate) fn is_same(offered: &Offered, name: &str, created_at: Timestamp) -> bool {
-    let second = |at: Timestamp| at.0 / 1_000_000;
-    let called = snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name);
-    called && (offered.created_at == Timestamp::NEVER || second(offered.created_at) == second(created_at))
+    const SECOND: u64 = 1_000_000;
+    let has_time = match offered.created_at {
+        Timestamp::NEVER => true,
+        Timestamp(at) if at.is_multiple_of(SECOND) => at / SECOND == created_at.0 / SECOND,
+        exact => exact == created_at,
+    };
+    has_time && snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name)
+}
+
+/// Returns the offered snapshots that are missing among those `held` here, and those here that the other server does not
+/// have. With `exclude_older`, those older than the newest common one are not missing.
+pub(crate) fn compare_snapshots<'a>(
+    offered: Vec<Offered>,
+    held: impl Iterator<Item = &'a basalt_model::snapshot::AnySnapshot>,
+    exclude_older: bool,
+) -> (Vec<Offered>, Vec<basalt_model::SnapshotId>) {
+    let (common, obsolete): (Vec<_>, Vec<_>) = held
+        .filter(|held| held.is_ready())
+        .partition(|held| offered.iter().any(|offered| is_same(offered, held.name.as_str(), held.created_at)));
+    let newest = if exclude_older { common.iter().map(|held| held.created_at).max() } else { None };
+    let is_missing = |offered: &Offered| {
+        let is_newer = |newest| offered.created_at == Timestamp::NEVER || offered.created_at > newest;
+        !common.iter().any(|held| is_same(offered, held.name.as_str(), held.created_at)) && newest.is_none_or(is_newer)
+    };
+    (offered.into_iter().filter(is_missing).collect(), obsolete.iter().map(|held| held.id).collect())
 }
 
 /// Returns the name of a snapshot, with hyphens for what it cannot hold here.
@@ -141,6 +163,12 @@ pub(crate) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_retaken_within_a_second_is_another_one() {
+        let same = |at| is_same(&Offered { name: "s".into(), created_at: Timestamp(at) }, "s", Timestamp(7_000_100));
+        assert_eq!([7_000_100, 7_000_200, 7_000_000, 8_000_000].map(same), [true, false, true, false]);
+    }
 
     #[test]
     fn a_snapshot_is_known_by_its_name_and_second() {

@@ -235,13 +235,20 @@ async fn copies_and_their_refresh() {
     snapshot("s1").await;
     done(copy("whole", json!({"refresh": true}))).await;
     assert_eq!(snapshots("whole").await, ["s0", "s1"]);
-    // The snapshots that the source has lost stay. One that has taken over a name gets another.
-    client.done(client.delete(&format!("{DATA}/snapshots/s1")).await).await;
+    // The copy gets exactly the snapshots of its source, and its size.
+    for name in ["s0", "s1"] {
+        client.done(client.delete(&format!("{DATA}/snapshots/{name}")).await).await;
+    }
     snapshot("s1").await;
-    let again = client.post(URL, copy("whole", json!({"refresh": true}))).await;
-    assert!(again.header("warning").contains("s1-1"), "{}", again.header("warning"));
-    client.done(again).await;
-    assert_eq!(snapshots("whole").await, ["s0", "s1", "s1-1"]);
+    client.patch(&format!("{URL}/whole"), json!({"config": {"size": "1GiB"}})).await.ok();
+    client.patch(DATA, json!({"config": {"size": "2GiB"}})).await.ok();
+    done(copy("whole", json!({"refresh": true, "volume_only": true}))).await;
+    assert_eq!(snapshots("whole").await, ["s0", "s1"]);
+    assert_eq!(client.get(&format!("{URL}/whole")).await.ok()["config"]["size"], "2GiB");
+    done(copy("whole", json!({"refresh": true}))).await;
+    assert_eq!(snapshots("whole").await, ["s1"]);
+    let taken = async |name: &str| client.get(&format!("{URL}/{name}/snapshots/s1")).await.ok()["created_at"].clone();
+    assert_eq!(taken("whole").await, taken("data").await);
     // Onto nothing, it is a copy.
     done(copy("fresh", json!({"refresh": true}))).await;
     client.post(URL, copy("data", json!({"refresh": true}))).await.error(400);

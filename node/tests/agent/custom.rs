@@ -49,7 +49,7 @@ impl Node {
 
     /// Replaces the content of a volume. Returns why that fails, if it does.
     pub(crate) async fn job(&self, id: VolumeId, work: Work) -> Option<String> {
-        self.manage(VolumeCommand::Begin { id, work, snapshots: Vec::new() });
+        self.manage(VolumeCommand::Begin { id, work, snapshots: Vec::new(), obsolete: Vec::new() });
         self.until(|view| view.volumes.get(&id).filter(|v| v.job.work.is_none()).map(|v| v.job.failed.clone())).await
     }
 
@@ -222,7 +222,8 @@ async fn guests_gain_and_lose_a_volume_while_they_run() {
             (&node.files("default", id), &node.files("default", id).join("sub"))
         );
     }
-    let restore = VolumeCommand::Begin { id, work: Work::Restore(snapshot), snapshots: Vec::new() };
+    let restore =
+        VolumeCommand::Begin { id, work: Work::Restore(snapshot), snapshots: Vec::new(), obsolete: Vec::new() };
     assert!(node.cluster.apply(&Command::Volume(restore)).is_err(), "guests use it");
     for guest in guests {
         node.change(guest, &[]).await;

@@ -198,7 +198,7 @@ async fn files_are_transferred_with_their_snapshots_and_refreshes() {
 
         std::fs::write(root.join("home/diary"), "later").unwrap();
         std::fs::remove_file(root.join("passing")).unwrap();
-        let begin = VolumeCommand::Begin { id: to, work: Work::Receive, snapshots: Vec::new() };
+        let begin = VolumeCommand::Begin { id: to, work: Work::Receive, snapshots: Vec::new(), obsolete: Vec::new() };
         copy((&near, &far), ours, (&volume, &[&taken]), (to, Vec::new(), true), begin).await;
         assert_eq!(read(&far.files("default", to)), ("later".into(), 1234, true), "{ours}");
         assert!(!far.files("default", to).join("passing").exists());

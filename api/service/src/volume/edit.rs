@@ -136,7 +136,12 @@ async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
     let wanted = find::existing(call, volume, short)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
-    let begin = VolumeCommand::Begin { id: volume.id, work: Work::Restore(wanted.id), snapshots: Vec::new() };
+    let begin = VolumeCommand::Begin {
+        id: volume.id,
+        work: Work::Restore(wanted.id),
+        snapshots: Vec::new(),
+        obsolete: Vec::new(),
+    };
     let job = begin_work(call, volume, begin).await?;
     wait::job::ended(&call.tasks, volume.id, job).await?;
     call.happened("storage-volume-restored", url(volume), Some(&volume.project));

@@ -126,6 +126,10 @@ pub struct Snapshot {
     /// For instances, in seconds. For volumes it means nothing.
     #[prost(int64, optional, tag = "10")]
     pub expires: Option<i64>,
+    /// Basalt only: the exact time of an instance's snapshot, in microseconds since 1970. It tells apart two snapshots that
+    /// had one name within a second.
+    #[prost(int64, optional, tag = "1000")]
+    pub created_micros: Option<i64>,
 }
 
 /// A key with its value.

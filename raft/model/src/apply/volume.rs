@@ -15,7 +15,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::snapshot::{Snapshot, VolumeSpec};
 use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
@@ -30,7 +30,7 @@ impl Change for VolumeCommand {
                 update(state, *id, *expect, (description, config))
             }
             VolumeCommand::Rename { id, name } => rename(state, *id, name),
-            VolumeCommand::Begin { id, work, snapshots } => job::begin(state, *id, work, snapshots),
+            VolumeCommand::Begin { id, work, snapshots, obsolete } => job::begin(state, *id, work, snapshots, obsolete),
             VolumeCommand::Delete { id } => delete(state, *id),
             VolumeCommand::AddSnapshot(snapshot) => snapshot::add(state, snapshot),
             VolumeCommand::UpdateSnapshot { volume, id, name, description, expires_at } => {
@@ -47,6 +47,7 @@ impl Change for VolumeCommand {
         match self {
             VolumeCommand::Create { volume, .. } => volume.origin.since(),
             VolumeCommand::Hand { .. } => LEVEL_10,
+            VolumeCommand::Begin { obsolete, .. } if !obsolete.is_empty() => LEVEL_11,
             VolumeCommand::Update { .. }
             | VolumeCommand::Rename { .. }
             | VolumeCommand::Begin { .. }

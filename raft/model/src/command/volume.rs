@@ -33,6 +33,9 @@ pub enum VolumeCommand {
         work: Work,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot<VolumeSpec>>,
+        /// Level 11: snapshots that are deleted if a refresh succeeds. Their names are free for those that arrive.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        obsolete: Vec<SnapshotId>,
     },
     /// Requests deletion of the volume with its snapshots.
     Delete {

@@ -18,7 +18,7 @@ pub struct Job {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     Restore(SnapshotId),
-    /// Makes the volume equal to another one. Its own snapshots stay.
+    /// Makes the volume equal to another one.
     Refresh(Box<CopyOf>),
     /// A refresh whose content comes from another program or server.
     Receive,

@@ -137,7 +137,7 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
                 (1, _) => (Work::Receive, vec![snapshot(id, fresh(at, 0), &format!("r{}", at.0), at)]),
                 (_, _) => (Work::Restore(taken), Vec::new()),
             };
-            VolumeCommand::Begin { id, work, snapshots }
+            VolumeCommand::Begin { id, work, snapshots, obsolete: Vec::new() }
         }
         6 => VolumeCommand::Delete { id },
         7 => {

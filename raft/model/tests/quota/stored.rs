@@ -139,7 +139,12 @@ fn snapshots_are_limited_and_blocked_however_they_arrive() {
         let snapshots = vec![(snapshot(&data, 1).id, snapshot(&data, 2).id)];
         other(Origin::Copy(Box::new(CopyOf { source: data.id, point: None, snapshots, moves })))
     };
-    let refresh = VolumeCommand::Begin { id: data.id, work: Work::Receive, snapshots: vec![snapshot(&data, 2)] };
+    let refresh = VolumeCommand::Begin {
+        id: data.id,
+        work: Work::Receive,
+        snapshots: vec![snapshot(&data, 2)],
+        obsolete: Vec::new(),
+    };
     for command in [take(2), other(Origin::External), copy(false), Command::Volume(refresh)] {
         refused(&mut state, &command, "limits.snapshots", &["limited to 1"]);
         assert!(state.check_new_snapshots(&command).is_err(), "{command:?}");

@@ -170,7 +170,7 @@ pub(crate) fn rename(number: u128, to: &str) -> Command {
 }
 
 pub(crate) fn begin(number: u128, work: Work, snapshots: &[Snapshot<VolumeSpec>]) -> Command {
-    Command::Volume(VolumeCommand::Begin { id: id(number), work, snapshots: snapshots.to_vec() })
+    Command::Volume(VolumeCommand::Begin { id: id(number), work, snapshots: snapshots.to_vec(), obsolete: Vec::new() })
 }
 
 pub(crate) fn delete(number: u128) -> Command {

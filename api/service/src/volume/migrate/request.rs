@@ -1,8 +1,6 @@
 //! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
 //! of a backup file: what this cluster does not have is omitted, with a warning.
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
 use basalt_model::command::VolumeCommand;
 use basalt_model::keys::volume::SIZE;
@@ -18,9 +16,9 @@ use basalt_types::volume as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::receive::{self, Begun, Delivery};
-use crate::migration::{is_same, snapshot_name};
+use crate::migration::{compare_snapshots, snapshot_name};
 use crate::operation::{Handle, New};
-use crate::volume::{copy, edit, import};
+use crate::volume::{edit, import, refresh};
 use crate::volume_resource::{operation, url};
 use crate::wait;
 
@@ -50,7 +48,8 @@ struct Chosen {
     names: Vec<String>,
     /// Names and times that they get here.
     records: Vec<Snapshot<VolumeSpec>>,
-    warnings: Vec<String>,
+    /// Those here that the other server does not have.
+    obsolete: Vec<SnapshotId>,
 }
 
 impl ReceiveRequest {
@@ -76,20 +75,12 @@ impl ReceiveRequest {
         Ok(ReceiveRequest { old, content, pool: pool.clone(), volume, alone, exclude_older })
     }
 
-    /// Returns the snapshots that are missing here. All that are here stay.
+    /// Returns the snapshots that are missing here, and those that only the copy here has.
     fn choose(&self, call: &Call, offered: Vec<Offered>) -> Result<Chosen, Error> {
-        let held = self.old.iter().flat_map(|old| call.view.snapshots_of_volume(old.id));
-        let held: Vec<&Snapshot<VolumeSpec>> = held.filter(|held| held.holds_name()).collect();
-        let is_held = |one: &Offered| held.iter().any(|held| is_same(one, held.name.as_str(), held.created_at));
-        let (mut names, mut missing) = (BTreeMap::new(), Vec::new());
-        for one in offered.into_iter().filter(|one| !is_held(one)) {
-            let record = record(&one)?;
-            names.insert(record.id, one.name);
-            missing.push((record.id, record));
-        }
-        let warnings = copy::missing(&mut missing, &held, self.exclude_older);
-        let names = missing.iter().filter_map(|(id, _)| names.remove(id)).collect();
-        Ok(Chosen { names, records: missing.into_iter().map(|(_, record)| record).collect(), warnings })
+        let held = self.old.iter().flat_map(|old| call.view.snapshots_of_any(old.id));
+        let (missing, obsolete) = compare_snapshots(offered, held, self.exclude_older);
+        let records = missing.iter().map(record).collect::<Result<_, _>>()?;
+        Ok(Chosen { names: missing.into_iter().map(|offered| offered.name).collect(), records, obsolete })
     }
 
     /// Returns the records of the volume and of the snapshots of these names, which `found` describes, and what was left out.
@@ -111,9 +102,14 @@ impl ReceiveRequest {
         Ok((old.clone(), snapshots, Vec::new()))
     }
 
-    fn command(&self, volume: &CustomVolume, snapshots: Vec<Snapshot<VolumeSpec>>) -> VolumeCommand {
+    fn command(
+        &self,
+        volume: &CustomVolume,
+        snapshots: Vec<Snapshot<VolumeSpec>>,
+        obsolete: Vec<SnapshotId>,
+    ) -> VolumeCommand {
         match &self.old {
-            Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots },
+            Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots, obsolete },
             None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
         }
     }
@@ -139,7 +135,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
 
     fn check(&self, call: &Call) -> Result<(), Error> {
         let (volume, snapshots, _) = self.records(call, &Config::default(), Vec::new())?;
-        Ok(ClusterState::clone(&call.view).apply(&Command::Volume(self.command(&volume, snapshots)))?)
+        Ok(ClusterState::clone(&call.view).apply(&Command::Volume(self.command(&volume, snapshots, Vec::new())))?)
     }
 
     async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
@@ -150,11 +146,13 @@ impl receive::ReceiveRequest for ReceiveRequest {
         for (snapshot, chosen) in snapshots.iter_mut().zip(chosen.records) {
             (snapshot.name, snapshot.created_at) = (chosen.name, chosen.created_at);
         }
-        warnings.extend(chosen.warnings);
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let command = self.command(&volume, snapshots);
+        let command = self.command(&volume, snapshots, chosen.obsolete);
         let job = match &self.old {
-            Some(old) => Some(edit::begin_work(call, old, command).await?),
+            Some(old) => {
+                let of_source = found.volume.as_ref().unwrap_or(&self.volume);
+                Some(refresh::begin(call, old, &of_source.config, command).await?)
+            }
             None => {
                 warnings.extend(edit::unlimited(call, &volume));
                 call.propose(Command::Volume(command)).await?;

@@ -5,13 +5,14 @@ use crate::apply::lookup::available;
 use crate::apply::{Outcome, copy_source, invalid, not_found, snapshot_stage};
 use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::volume::{JobRecord, Work};
-use crate::{ClusterState, Rejected, VolumeId};
+use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
 
 pub(super) fn begin(
     state: &mut ClusterState,
     id: VolumeId,
     work: &Work,
     snapshots: &[Snapshot<VolumeSpec>],
+    obsolete: &[SnapshotId],
 ) -> Outcome {
     let found = available(state, id)?;
     let name = &found.name;
@@ -22,6 +23,7 @@ pub(super) fn begin(
     }
     match work {
         Work::Restore(_) if !snapshots.is_empty() => return Err(invalid("snapshots", "none comes with a restore")),
+        Work::Restore(_) if !obsolete.is_empty() => return Err(invalid("obsolete", "a restore keeps all snapshots")),
         Work::Restore(wanted) => {
             if !state.volume_snapshots.get(&(id, *wanted)).is_some_and(Snapshot::is_ready) {
                 return Err(not_found("snapshot", wanted));
@@ -31,9 +33,14 @@ pub(super) fn begin(
         Work::Refresh(source) => copy::check(state, &found, source, snapshots)?,
         Work::Receive => {}
     }
-    let incoming = snapshot::incoming(state, id, snapshots)?;
-    find(state, id)?.job = JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
-    snapshot::insert(state, incoming);
+    let mut after = state.clone();
+    snapshot_stage::advance(&mut after, id, |snapshot, stage| {
+        Some(if stage == Stage::Ready && obsolete.contains(&snapshot) { Stage::Former } else { stage })
+    });
+    let incoming = snapshot::incoming(&after, id, snapshots)?;
+    find(&mut after, id)?.job = JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
+    snapshot::insert(&mut after, incoming);
+    *state = after;
     Ok(())
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct Copy {
     /// Do not copy snapshots
     #[arg(long)]
     volume_only: bool,
-    /// If the copy already exists, update its contents from the source and add missing snapshots
+    /// If the copy already exists, give it the contents and exactly the snapshots of the source
     #[arg(long)]
     refresh: bool,
     /// Skip snapshots older than the latest snapshot of the copy
