@@ -48,6 +48,10 @@ pub trait Volumes: Send + Sync {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
     /// Estimates the bytes that the move of any member's volume to a pool of a member would send, if its owner answers.
     async fn bytes_to_move(&self, id: VolumeId, to: (basalt_model::NodeId, &PoolName)) -> Option<u64>;
+    /// Returns the smallest size that the root disk of any member's instance can get, if its owner answers.
+    async fn least_size(&self, id: VolumeId) -> Option<u64>;
+    /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived here.
+    fn flattened_subvolumes(&self, id: VolumeId) -> u64;
     /// Says why a detached volume of this member is still in use, if a running VM is known to hold it.
     async fn unreleased(&self, id: VolumeId) -> Option<String>;
     /// Whether the pool can limit the size of file systems here. Disks always have a size.

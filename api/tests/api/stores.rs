@@ -89,6 +89,14 @@ impl Volumes for FakeVolumes {
         std::future::pending().await
     }
 
+    async fn least_size(&self, _: VolumeId) -> Option<u64> {
+        Some(50 << 20)
+    }
+
+    fn flattened_subvolumes(&self, _: VolumeId) -> u64 {
+        0
+    }
+
     async fn unreleased(&self, _: VolumeId) -> Option<String> {
         None
     }

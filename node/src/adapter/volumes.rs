@@ -55,6 +55,14 @@ impl Volumes for NodeVolumes {
         self.estimates.bytes(id, to).await
     }
 
+    async fn least_size(&self, id: VolumeId) -> Option<u64> {
+        self.estimates.least_size(id).await
+    }
+
+    fn flattened_subvolumes(&self, id: VolumeId) -> u64 {
+        self.pools.transfers.flattened(id)
+    }
+
     async fn unreleased(&self, id: VolumeId) -> Option<String> {
         // A damaged volume, or one in a missing pool, cannot be opened and must remain deletable.
         self.estimates.sender.unreleased(id).await.ok().flatten()

@@ -41,7 +41,11 @@ pub fn routes(estimates: Estimates) -> Router {
         let (view, me) = (sender.cluster.view(), sender.cluster.standing().me);
         Json(StandbyCopy::find((&view, &sender.pools), (me, Moment::now(&clock)), id, &pool).await)
     }
+    async fn least_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
+        Json(estimates.local_least_size(id).await)
+    }
     Router::new()
+        .route(&format!("{VOLUMES}/{{id}}/least-size"), get(least_size))
         .route(&format!("{VOLUMES}/{{id}}/estimate/{{to}}/{{pool}}"), get(estimate))
         .route(&format!("{VOLUMES}/{{id}}/copy/{{pool}}"), get(copy))
         .with_state(estimates)
@@ -55,6 +59,23 @@ impl Estimates {
             return self.local(id, (to, pool)).await;
         }
         self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await.unwrap_or(None)
+    }
+
+    /// Returns the smallest size that the root disk of any instance can get. `None` if its owner does not answer.
+    pub async fn least_size(&self, id: VolumeId) -> Option<u64> {
+        let owner = self.sender.cluster.view().volume_owner(id)?;
+        if owner == self.sender.cluster.standing().me {
+            return self.local_least_size(id).await;
+        }
+        self.peers.get_json(owner, &format!("{VOLUMES}/{id}/least-size"), MEASURING).await.unwrap_or(None)
+    }
+
+    async fn local_least_size(&self, id: VolumeId) -> Option<u64> {
+        let view = self.sender.cluster.view();
+        let pool = view.pool_of(id)?;
+        let store = self.sender.pools.get(&pool).ok()?;
+        let measured = store.least_size(id, basalt_pools::layout::accounting(&view, &pool)).await;
+        measured.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }
 
     async fn local(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {

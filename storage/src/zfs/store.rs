@@ -279,6 +279,16 @@ impl Volumes for ZfsStore {
         Ok(used.saturating_sub(unwritten).saturating_sub(self.used_by_bases(id).await?))
     }
 
+    async fn limited_bytes(&self, id: VolumeId, accounting: Accounting) -> Result<u64, Error> {
+        let dataset = self.names.volume(id);
+        self.sync(&dataset).await?;
+        if accounting.counts_snapshots {
+            return self.usage(id).await;
+        }
+        let found = self.zfs.get(&dataset.name, &["referenced"]).await?;
+        Ok(found.and_then(|found| found.bytes("referenced")).unwrap_or(0))
+    }
+
     async fn space(&self) -> Result<Space, Error> {
         self.destroy_released_views().await;
         let found = self.zfs.get(&self.names.root, &["used", "available"]).await?;

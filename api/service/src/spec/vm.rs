@@ -57,12 +57,12 @@ pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -
     })
 }
 
-/// Returns a warning if a VM's root disk would shrink. Only its member knows whether the disk ever had the larger size:
-/// a mistyped size must be correctable.
+/// Returns a warning if a VM's root disk would shrink while its member is offline. Only that knows whether the disk ever had
+/// the larger size: a mistyped size must be correctable.
 pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> Option<String> {
     let size = |spec: &Spec| state.root_disk(&present.project, spec)?.size;
-    // The member of a running one refuses the change.
-    let shrinks = spec.kind == Kind::VirtualMachine && !present.runs() && size(spec)? < size(&present.spec)?;
+    let is_unchecked = present.placement.owner().is_some_and(|(owner, _)| !state.online(owner));
+    let shrinks = spec.kind == Kind::VirtualMachine && is_unchecked && size(spec)? < size(&present.spec)?;
     shrinks.then(|| {
         format!(
             "a disk cannot shrink: if the root disk already has the previous {SIZE}, the VM starts only with that \

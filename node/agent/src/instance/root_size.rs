@@ -10,16 +10,25 @@ use basalt_driver::State;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::{InstanceId, StateView};
 use basalt_pools::layout;
+use basalt_step::StepError;
 
 use super::plan::{Actual, Desired};
 use crate::Context;
 
-/// The root size that each container had in its last pass.
+/// The root sizes of each container.
 #[derive(Debug, Default)]
-pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, Option<u64>>>);
+pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, Sizes>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Sizes {
+    /// In its last pass.
+    last: Option<u64>,
+    /// The last one that was applied to the running guest, or with which that was started. Its content may exceed it.
+    accepted: Option<u64>,
+}
 
 impl RootSizes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Option<u64>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Sizes>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -30,13 +39,20 @@ impl RootSizes {
         (view, instance): (&StateView, &Instance),
         (wanted, actual): (&Desired, &Actual),
     ) {
-        // A job may replace the volume: the pass after it makes the change.
-        if instance.spec.kind != Kind::Container || wanted.job.is_some() {
+        if instance.spec.kind != Kind::Container {
             return;
         }
         let Ok(root) = layout::root(view, instance) else { return };
-        let has_changed = self.lock().insert(instance.id, root.size).is_some_and(|before| before != root.size);
         let is_stopped = actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped);
+        let has_changed = {
+            let mut all = self.lock();
+            let sizes = all.entry(instance.id).or_insert(Sizes { last: root.size, accepted: root.size });
+            if is_stopped || wanted.job.is_some() {
+                sizes.accepted = root.size;
+            }
+            // A job may replace the volume: the pass after it makes the change.
+            wanted.job.is_none() && std::mem::replace(&mut sizes.last, root.size) != root.size
+        };
         if !has_changed || !is_stopped || !instance.made() {
             return;
         }
@@ -45,6 +61,26 @@ impl RootSizes {
         if let Err(error) = store.volumes.resize(instance.id.into(), root.size, accounting).await {
             tracing::warn!(instance = %instance.name, %error, "its root disk keeps the old size");
         }
+    }
+
+    /// Takes the result of giving a running container this size. Ignores a refusal if the size is not part of the present
+    /// change, which it must not block.
+    pub(super) fn settle(
+        &self,
+        instance: &Instance,
+        size: Option<u64>,
+        resized: Result<(), StepError>,
+    ) -> Result<(), StepError> {
+        let mut all = self.lock();
+        let Some(sizes) = all.get_mut(&instance.id) else { return resized };
+        match resized {
+            Ok(()) => sizes.accepted = size,
+            Err(StepError::Refused(why)) if sizes.accepted == size => {
+                tracing::warn!(instance = %instance.name, why, "its root disk keeps the old size");
+            }
+            Err(why) => return Err(why),
+        }
+        Ok(())
     }
 
     pub(super) fn forget(&self, id: InstanceId) {

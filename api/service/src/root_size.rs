@@ -1,0 +1,48 @@
+//! Refuses a root `size` below what the disk holds. Only its owner knows that, and applies it only to a running guest.
+
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::pool::PoolKind;
+use basalt_model::{ClusterState, Command};
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Checks the root disks that `command` makes smaller, among those of `instances`. If an owner does not answer, its
+/// instance keeps the old limit until the content fits.
+pub(crate) async fn check_content(call: &Call, command: &Command, instances: &[&Instance]) -> Result<(), Error> {
+    let mut after = ClusterState::clone(&call.view);
+    if after.apply(command).is_err() {
+        // The proposal says why.
+        return Ok(());
+    }
+    for instance in instances {
+        let Some(size) = lowered(&call.view, &after, instance) else { continue };
+        let Some(least) = call.ports.volumes.least_size(instance.id.into()).await else { continue };
+        if size >= least {
+            continue;
+        }
+        let needed = least.div_ceil(1 << 20);
+        let owner = if call.who.sees(&instance.project) { instance.name.as_str() } else { "another instance" };
+        let why = match instance.spec.kind {
+            Kind::Container => {
+                format!("the root disk of {owner} holds {needed}MiB: set at least that, or delete files")
+            }
+            Kind::VirtualMachine => format!("the root disk of {owner} has {needed}MiB, and a disk cannot shrink"),
+        };
+        let device = after.instances.get(&instance.id).and_then(|new| after.root_device(&new.project, &new.spec));
+        return Err(Error::invalid(format!("devices.{}.size", device.map(|(name, _)| name).unwrap_or_default()), why));
+    }
+    Ok(())
+}
+
+/// Returns the new size of a stopped instance's root disk, if that is lower and takes effect.
+fn lowered(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Option<u64> {
+    let is_online = instance.placement.owner().is_some_and(|(owner, _)| before.online(owner));
+    if !is_online || !instance.made() || instance.runs() {
+        return None;
+    }
+    let old = before.root_disk(&instance.project, &instance.spec)?;
+    let new = after.root_disk(&instance.project, &after.instances.get(&instance.id)?.spec)?.size?;
+    let is_ignored = instance.spec.kind == Kind::Container && before.pools.get(&old.pool)?.kind == PoolKind::Dir;
+    (!is_ignored && old.size.is_none_or(|old| new < old)).then_some(new)
+}
