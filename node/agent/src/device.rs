@@ -76,6 +76,13 @@ pub(super) async fn build(
             continue;
         }
         let added = match &device {
+            Device::Mount(mount) if mounts && disk::is_block_device(&mount.source).await => {
+                Err(StepError::Refused(format!(
+                    "device {name}: source: {} is a block device, which a container cannot mount: mount it on the host \
+                     and use that directory, or pass it on as a device of type unix-block",
+                    mount.source
+                )))
+            }
             Device::Mount(mount) => {
                 disk::mount(&name, mount, directories.as_deref()).map(|disk| built.disks.extend(disk))
             }

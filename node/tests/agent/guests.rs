@@ -287,6 +287,21 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
 }
 
 #[tokio::test]
+async fn a_block_device_is_refused_as_the_disk_of_a_container() {
+    basalt_facility::require!(basalt_facility::missing_root());
+    let node = Node::begin().await;
+    let directory = basalt_storage::confined::Tree::open(node.dir.path()).unwrap();
+    directory.mknod("sdz", basalt_storage::confined::NodeKind::BlockDevice, 0o600, 0).unwrap();
+    let source = node.dir.path().join("sdz");
+    let id = node.create("c1");
+    node.settled(id).await;
+    node.change(id, &[("data", &[("type", "disk"), ("source", source.to_str().unwrap()), ("path", "/mnt")])]).await;
+    node.run(id, Intent::Running);
+    let (phase, reason) = node.settled(id).await;
+    assert!(phase != Phase::Running && reason.as_ref().is_some_and(|why| why.contains("unix-block")), "{reason:?}");
+}
+
+#[tokio::test]
 async fn each_end_without_a_request_is_announced_once() {
     let node = Node::without_agent();
     let agent = node.start_agent();

@@ -10,7 +10,7 @@ use basalt_model::{Command, NodeId};
 use basalt_types::Map;
 use basalt_types::network::Put;
 
-use super::{checked, ignored, is_local, shown_config, tag};
+use super::{check_driver_keys, checked, is_local, shown_config, tag};
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
@@ -33,7 +33,7 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
     let given = body.config.unwrap_or_default();
     let shown = shown_config(&pool, part);
     let mut wanted = checked(call, if replace { given } else { spec::merged(&shown, given) }, &shown)?;
-    let warnings = ignored(pool.kind, &spec::new_values(&wanted, &shown));
+    check_driver_keys(pool.kind, &spec::new_values(&wanted, &shown))?;
     let differs = |key: &&str| pool.kind.is_shared() && shown.get(*key) != wanted.get(*key);
     if let Some(key) = pool::CEPH.into_iter().find(differs) {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
@@ -65,7 +65,7 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
         call.propose(Command::Pool(PoolCommand::SetMemberConfig { name: pool.name.clone(), node, config })).await?;
     }
     call.happened("storage-pool-updated", format!("/1.0/storage-pools/{name}"), None);
-    outcome::warned(outcome::done(), warnings)
+    outcome::done()
 }
 
 /// Enlarges the loop file of this member's part of the pool, if the request does. Returns the member and the new size.

@@ -33,6 +33,11 @@ pub(super) fn drive(device: &str, drive: &Drive, within: Option<&[String]>) -> R
     Ok(Some(Disk { device: device.to_owned(), source, readonly: drive.readonly, ..Disk::default() }))
 }
 
+/// Whether a source is a block device. Bound into a container, it would be a file that the guest cannot open.
+pub(super) async fn is_block_device(source: &str) -> bool {
+    tokio::fs::metadata(source).await.is_ok_and(|found| found.file_type().is_block_device())
+}
+
 /// Whether there is no such directory or file. One whose server has ended, as with FUSE, is not there either.
 fn is_missing(device: &str, source: &str) -> bool {
     let gone =
