@@ -11,13 +11,13 @@
 //! either.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::{GuestStatus, State};
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Intent, Phase, StopMode};
+use basalt_model::instance::{Instance, Intent, Phase, StopMode};
 use basalt_model::keys::instance;
 use basalt_model::{Command, InstanceId, StateView};
 use basalt_runtime::Backoff;
@@ -26,10 +26,14 @@ use basalt_step::StepError;
 use super::boot::Down;
 use super::plan::{Actual, Desired, HostStep, plan, ran, settled};
 use super::{desired, observe};
+use crate::background::unknown_shared_pool;
+use crate::volume::plan::FoundVolume;
 use crate::{Agent, Context};
 
 /// How long one guest may take to start before the next one is started.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the queue waits for shared pools to open. After that, their instances start last.
+const SHARED_POOL_GRACE: Duration = Duration::from_secs(3);
 
 /// Starts that the host's boot has brought about.
 #[derive(Debug, Default)]
@@ -78,7 +82,7 @@ pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
             due.insert(wanted.id, wanted.run.request);
         }
         let settled = settled(&wanted);
-        let Ok(actual) = observe::actual(&agent.ctx, instance.id, Some(instance)).await else { continue };
+        let Ok(actual) = actual(&agent.ctx, view, instance, &wanted).await else { continue };
         let config = view.expanded_config(&instance.project, &instance.spec);
         let next = QueuedStart {
             priority: Reverse(instance::BOOT_AUTOSTART_PRIORITY.of(&config)),
@@ -102,6 +106,16 @@ pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
     queue.extend(down.into_iter().filter(|next| at_boot.get(&next.id) == next.request.as_ref()));
     queue.sort();
     StartQueue(queue)
+}
+
+/// Returns the actual state of an instance. Its volume is assumed to exist if that is in a shared pool which is not open yet.
+async fn actual(ctx: &Context, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<Actual, StepError> {
+    if !instance.made() || !view.is_shared_volume(instance.id) || unknown_shared_pool(ctx, view, instance.id).is_none()
+    {
+        return observe::actual(ctx, instance.id, Some(instance)).await;
+    }
+    let guest = observe::guest(ctx, instance.id, Some(instance)).await?;
+    Ok(Actual { guest, volume: Some(FoundVolume { epoch: wanted.epoch, complete: true }), ..Actual::default() })
 }
 
 /// Whether the guest was paused when it ended with the host.
@@ -168,7 +182,20 @@ pub(crate) struct StartQueue(Vec<QueuedStart>);
 /// Starts the queued instances one after another.
 pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
     let shutdown = agent.ctx.supervisor.shutdown().clone();
-    for next in queue.0 {
+    let grace_ends = tokio::time::Instant::now() + SHARED_POOL_GRACE;
+    let mut queue = VecDeque::from(queue.0);
+    let mut deferred = BTreeSet::new();
+    while let Some(next) = queue.pop_front() {
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return,
+            () = agent.background.pools_are_known(&agent.ctx, next.id) => {}
+            () = tokio::time::sleep_until(grace_ends), if !deferred.contains(&next.id) => {
+                deferred.insert(next.id);
+                queue.push_back(next);
+                continue;
+            }
+        }
         let before = agent.ctx.cluster.view();
         let held_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
         // Before the hold ends: otherwise its task might report a guest that was paused as stopped.

@@ -1,0 +1,32 @@
+//! Waits for a shared pool that has just come back from an outage.
+
+use std::time::Duration;
+
+use basalt_model::pool::PoolStatus;
+use basalt_model::{ClusterState, VolumeId};
+
+use crate::context::TaskContext;
+
+/// Members check a pool that has failed every second, and a check takes another one.
+const NEXT_CHECK: Duration = Duration::from_secs(3);
+
+/// Gives the members time for another check if they have reported the shared pool of a volume as failed, so that a request
+/// is not refused for an outage that is over.
+pub(crate) async fn checked_again(tasks: &TaskContext, volume: VolumeId) {
+    let recovered = async {
+        let mut view = tasks.view();
+        while has_failed(&view, volume) {
+            view = tasks.cluster.changed_since(view.version).await;
+        }
+    };
+    // If the outage lasts, the request is refused with its reason.
+    let _ = tokio::time::timeout(NEXT_CHECK, recovered).await;
+}
+
+fn has_failed(view: &ClusterState, volume: VolumeId) -> bool {
+    view.volume(volume).and_then(|volume| volume.pool()).is_some_and(|pool| {
+        let mut reports = pool.status.iter();
+        pool.kind.is_shared()
+            && reports.any(|(node, status)| view.online(*node) && matches!(status, PoolStatus::Failed { .. }))
+    })
+}
