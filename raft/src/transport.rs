@@ -9,6 +9,7 @@ pub(crate) mod client;
 pub(crate) mod convert;
 pub(crate) mod dialer;
 pub(crate) mod frames;
+pub(crate) mod level;
 mod link;
 mod outage;
 mod outbox;
@@ -29,6 +30,13 @@ pub struct PeerCertificate(pub Fingerprint);
 #[allow(unreachable_pub, missing_debug_implementations, unused_qualifications, clippy::all)]
 pub(crate) mod proto {
     tonic::include_proto!("basalt.raft.v1");
+}
+
+impl proto::Message {
+    /// The engine's message.
+    pub(crate) fn content(&self) -> &[u8] {
+        level::either(&self.body, &self.gated_body)
+    }
 }
 
 /// Purpose of a connection: calls that could delay each other use separate ones.

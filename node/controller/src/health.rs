@@ -4,7 +4,7 @@
 //! not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
 //! direction fails, a warning names the address that does not answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -59,6 +59,8 @@ struct Observations {
     expected: BTreeMap<NodeId, Instant>,
     /// Since when calls to a port fail; `None` if the last one was answered.
     calls: BTreeMap<(NodeId, Port), Option<Instant>>,
+    /// Members whose program is below the feature level of the cluster.
+    outdated: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
     /// By how much the [`interval`] exceeds [`BEAT`]. That time does not count towards the age of a load.
     slack: Duration,
@@ -75,6 +77,15 @@ impl Heartbeats {
         let mut heard = self.lock();
         let failing = heard.calls.entry((node, port)).or_default();
         *failing = if answered { None } else { failing.or_else(|| Some(Instant::now())) };
+    }
+
+    /// Stores whether the program of a member is below the feature level of the cluster.
+    pub fn set_outdated(&self, node: NodeId, is_outdated: bool) {
+        if is_outdated {
+            self.lock().outdated.insert(node);
+        } else {
+            self.lock().outdated.remove(&node);
+        }
     }
 
     /// How long calls to a port have failed: zero if the last one was answered, `None` before the first one.
@@ -181,12 +192,19 @@ impl MemberHealth {
         }
     }
 
-    /// Warns of members whose heartbeats arrive, but which cannot be called.
+    /// Warns of members whose heartbeats arrive, but which cannot be called, and of those that run an outdated release.
     async fn update_warnings(&self, view: &StateView) {
         let Some(me) = view.members.get(&self.cluster.standing().me) else {
             return;
         };
         let blocked = |member: &Member| {
+            if self.heartbeats.lock().outdated.contains(&member.id) {
+                let message = format!(
+                    "Member {} runs a release below the cluster's feature level {}, and is refused: upgrade it",
+                    member.name, view.feature_level
+                );
+                return Some((member.unreachable(), message));
+            }
             let message = one_way(me, member, &self.contact(member.id), threshold(view))?;
             Some((member.unreachable(), message))
         };

@@ -16,6 +16,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::voting::{MAX_LEARNERS, is_heard};
 use basalt_model::{ClusterState, NodeId, Version};
 use tokio::time::sleep;
@@ -129,7 +130,12 @@ impl Core {
 
     /// Appends what `relay` sends, up to the entry `until`.
     async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
-        let asked = FollowRequest { from: self.identity.node_id.0, after: self.applied().0, until };
+        let asked = FollowRequest {
+            from: self.identity.node_id.0,
+            after: self.applied().0,
+            until,
+            sender_level: FEATURE_LEVEL,
+        };
         let mut client = self.dialer.client(relay, &self.address(relay), purpose)?;
         let mut replies = client.follow(asked).await?.into_inner();
         while let Some(reply) = replies.message().await? {

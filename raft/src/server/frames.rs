@@ -88,7 +88,7 @@ async fn answer(
                 requests = requests.and_then(|requests| {
                     let (_, message) = service.checked(certificate, message?)?;
                     let too_many = |_| Status::resource_exhausted(format!("more than {WINDOW} messages are unanswered"));
-                    requests.try_send(core.append_request(&message.body)?).map_err(too_many)?;
+                    requests.try_send(core.append_request(message.content())?).map_err(too_many)?;
                     Ok(requests)
                 });
             }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use openraft::raft::StreamAppendError;
@@ -25,7 +26,7 @@ use crate::transport::proto::{
     FollowRequest, FrameReply, Message, ProposeRequest, Reply, SnapshotChunk, frame_reply, propose_reply,
     snapshot_chunk,
 };
-use crate::transport::{Progress, Purpose};
+use crate::transport::{Progress, Purpose, level};
 use crate::types::{AppendRequest, Request, SnapshotMeta, SnapshotResponse};
 use crate::{Error, NodeIdentity, tls};
 
@@ -62,7 +63,7 @@ impl LightMember {
     pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
         let Ok(mut frames) = Frames::new(stream.into()) else { return };
         while let Ok(message) = frames.receive::<Message>().await
-            && let Ok(progress) = decode(&message.body).and_then(|request| encode(&self.append(&request)))
+            && let Ok(progress) = decode(message.content()).and_then(|request| encode(&self.append(&request)))
             && frames.queue(&FrameReply { outcome: Some(frame_reply::Outcome::Progress(progress)) }).is_ok()
         {}
     }
@@ -95,7 +96,9 @@ impl LightMember {
         while chunks.message().await?.is_some() {}
         let meta: SnapshotMeta = decode(&head.meta)?;
         self.last.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
-        Ok(tonic::Response::new(Reply { body: encode(&SnapshotResponse::new(decode(&head.vote)?))? }))
+        Ok(tonic::Response::new(Reply {
+            body: encode(&SnapshotResponse::new(decode(level::either(&head.vote, &head.gated_vote))?))?,
+        }))
     }
 
     /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
@@ -116,7 +119,7 @@ impl LightMember {
     }
 
     async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
-        let asked = FollowRequest { from: self.me.0, after: self.received().0, until };
+        let asked = FollowRequest { from: self.me.0, after: self.received().0, until, sender_level: FEATURE_LEVEL };
         let mut replies = self.dialer.client(relay, "", purpose)?.follow(asked).await?.into_inner();
         while let Some(reply) = replies.message().await? {
             self.last.fetch_max(reply.last, Ordering::Relaxed);
@@ -130,7 +133,8 @@ impl LightMember {
         let request = Request::encode(command).map_err(|error| Status::internal(error.to_string()))?;
         let (command, feature_level) = (request.as_bytes().clone(), command.feature_level());
         let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
-        let reply = client.propose(ProposeRequest { from: self.me.0, command, feature_level }).await?.into_inner();
+        let proposal = ProposeRequest { from: self.me.0, command, feature_level, sender_level: FEATURE_LEVEL };
+        let reply = client.propose(proposal).await?.into_inner();
         if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_model::level::FEATURE_LEVEL;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -190,10 +191,13 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let peer = &*self;
         let limit = SNAPSHOT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
         let call = async {
+            let vote = peer.dialer.content(encode(&vote)?);
             let head = SnapshotHead {
                 from: peer.dialer.me.0,
                 to: peer.target,
-                vote: encode(&vote)?,
+                vote: vote.plain,
+                gated_vote: vote.gated,
+                sender_level: FEATURE_LEVEL,
                 meta: encode(&snapshot.meta)?,
                 length: snapshot.snapshot.length,
             };

@@ -76,7 +76,7 @@ impl Connection {
     /// Queues a message; it is written while [`Connection::reply`] waits.
     pub(super) fn send(&mut self, message: &Message) -> Result<(), Status> {
         self.frames.queue(message)?;
-        self.unanswered.push_back(message.body.len());
+        self.unanswered.push_back(message.content().len());
         if self.unanswered.len() == 1 {
             self.deadline = Instant::now() + self.limit();
         }

@@ -54,8 +54,7 @@ async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool 
 }
 
 async fn a_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
-    let (view, voters) = (cluster.view(), followers(cluster));
-    let calls = voters.iter().filter_map(|id| view.members.get(id)).map(|member| cluster_port_answers(member, peers));
+    let calls = followers(cluster).into_iter().map(|voter| cluster_port_answers(voter, peers));
     join_all(calls).await.contains(&true)
 }
 
