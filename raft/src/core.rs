@@ -4,17 +4,20 @@
 mod batch;
 mod campaign;
 mod follow;
+mod followers;
 mod notices;
 mod reads;
 mod removals;
 mod shutdowns;
 mod size;
+mod stall;
 mod status;
 mod thread;
+mod timeouts;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,11 +40,13 @@ use crate::types::{AppendRequest, LogId, TypeConfig, Vote};
 use crate::{Error, NodeIdentity, Options, history, tls, transport};
 use batch::Batcher;
 pub(crate) use follow::{MAX_FETCH, relays};
+use followers::Followers;
 use notices::Notices;
 pub(crate) use removals::PendingRemovals;
 use size::Limits;
 pub(crate) use size::Refusal;
 use thread::EngineThread;
+pub(crate) use timeouts::ContactTimeout;
 
 /// The consensus engine with our state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -78,6 +83,9 @@ pub(crate) struct Core {
     pub(crate) shutdowns: Notices,
     /// Spare members that have asked for entries which were purged.
     pub(crate) lagging: Notices,
+    pub(crate) followers: Followers,
+    /// Advances while the other threads of the program work: see `stall`.
+    pulses: AtomicU64,
     /// The vote for the leader and the last applied entry, as of one moment. `None` while no leader is known.
     pub(crate) relayable: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
@@ -130,6 +138,8 @@ impl Core {
             removing: tokio::sync::Mutex::default(),
             shutdowns: Notices::default(),
             lagging: Notices::default(),
+            followers: Followers::default(),
+            pulses: AtomicU64::new(0),
             relayable: watch::Sender::default(),
             snapshots,
             limits: Limits::of(options),
@@ -218,8 +228,8 @@ impl Core {
         };
         // The call may be dropped: its outcome is then unknown, and reported as such.
         tokio::select! {
-            answered = tokio::time::timeout(limit, call) => {
-                answered.map_err(|_| format!("the leader, member {leader}, gave no answer within {limit:?}"))
+            answered = self.wait_with_leader(limit, call) => {
+                answered.ok_or_else(|| format!("the leader, member {leader}, gave no answer in time"))
             }
             () = replaced => Err(format!("the leader, member {leader}, was replaced before it responded")),
         }
@@ -242,7 +252,7 @@ impl Core {
         self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).is_some()
     }
 
-    /// Whether `id` answered recently and lags behind this leader by a few entries at most.
+    /// Whether `id` answered recently, stores entries, and lags behind this leader by a few of them at most.
     pub(crate) fn caught_up(&self, id: u64) -> bool {
         const MAX_LAG: u64 = 50;
         let seen = self.engine_metrics();
@@ -250,7 +260,8 @@ impl Core {
         let matched = seen.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
         let answered = seen.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|at| at.as_ref());
         let alive = answered.is_some_and(|at| at.into_inner().elapsed() <= self.election_max * 2);
-        id == self.identity.node_id.0 || alive && matched.is_some_and(|m| m + MAX_LAG >= last)
+        let stores = self.followers.silence(id) <= self.election_max * 4;
+        id == self.identity.node_id.0 || alive && stores && matched.is_some_and(|m| m + MAX_LAG >= last)
     }
 
     /// Whether a majority of `voters` answers from now on: a voter that just died may have answered a moment ago.
@@ -285,7 +296,7 @@ impl Core {
         let me = self.identity.node_id.0;
         let membership = seen.membership_config.membership();
         let fit = |id: &u64| *id != me && view.online(NodeId(*id)) && self.caught_up(*id);
-        membership.voter_ids().find(fit)
+        membership.voter_ids().filter(fit).min_by_key(|id| self.followers.silence(*id))
     }
 
     /// On a follower in the group: connects to the other followers, so that an election need not wait for connections. Without

@@ -24,7 +24,8 @@
 //! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free it.
 //! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was
 //! never written), and commands are refused until the program is restarted. A lost leader is replaced in about half a
-//! second. A removed member is notified, and stops requesting votes. Without a majority nothing is committed, until an
+//! second, and one whose disk hangs within five.
+//! A removed member is notified, and stops requesting votes. Without a majority nothing is committed, until an
 //! operator makes one [`Replica`] the only voter.
 //!
 //! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] and

@@ -5,8 +5,9 @@
 //! the removal enter the log. So a removed member can stop at once, and a crash between the steps changes only who
 //! votes. If no other member can vote, the removal is refused.
 //!
-//! A voter that shuts down is replaced by a learner at once, so that the next one can shut down too. The number of voters
-//! never changes for that: the shutdown of a whole cluster must not leave one member as its only voter.
+//! A voter that shuts down is replaced by a learner at once, so that the next one can shut down too. One that falls
+//! silent is replaced within seconds, long before it counts as offline. The number of voters never changes for that: the
+//! shutdown of a whole cluster must not leave one member as its only voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,12 +23,16 @@ use tracing::{info, warn};
 use crate::core::{Core, PendingRemovals};
 
 const LIMIT: Duration = Duration::from_secs(5);
+/// How long a voter may be silent before a learner takes its place. A restart of its agent takes less.
+const SILENCE_LIMIT: Duration = Duration::from_secs(4);
 
 /// Executes the next change, if any. A failure is logged, and retried in the next round.
 pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let removing = core.removing.lock().await;
     let Some(group) = group(core, &removing) else { return };
-    let (me, departed) = (core.identity.node_id.0, core.shutdowns.current());
+    let me = core.identity.node_id.0;
+    let mut departed = core.shutdowns.current();
+    departed.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= SILENCE_LIMIT));
     let Some(change) = after_shutdowns(view, &group, (me, &departed), |id| core.caught_up(id)) else { return };
     if let Change::SetVoters(voters) = &change
         && !core.quorum_answers(voters).await

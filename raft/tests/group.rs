@@ -4,6 +4,7 @@
 pub(crate) mod harness;
 mod replication;
 mod spare;
+mod stalls;
 
 use std::time::{Duration, Instant};
 

@@ -26,6 +26,9 @@ pub const LONGEST: Duration = Duration::from_secs(20);
 /// Clocks of different hosts run at slightly different rates, and a guest does not terminate instantly.
 const MARGIN: Duration = Duration::from_millis(500);
 
+/// A program that has not run for this long was stalled: it could not have granted the leases that members asked for.
+const STALL: Duration = Duration::from_secs(3);
+
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
 pub fn length(threshold: Duration) -> Duration {
     threshold.min(LONGEST)
@@ -48,6 +51,8 @@ pub struct Grants {
     /// As configured, and since when.
     length: Duration,
     changed: Instant,
+    /// When this program was last seen to run.
+    running: Option<Instant>,
     term: Option<Term>,
 }
 
@@ -55,6 +60,8 @@ pub struct Grants {
 struct Term {
     number: u64,
     since: Instant,
+    /// Since when this leader has run without a stall.
+    resumed: Instant,
     /// Longest lease that a former leader may have granted.
     former: Duration,
     /// Longest lease that this one may grant: the next leader waits for it.
@@ -72,7 +79,7 @@ struct Granted {
 
 impl Grants {
     pub fn new(now: Instant) -> Self {
-        Grants { length: LONGEST, changed: now, term: None }
+        Grants { length: LONGEST, changed: now, running: None, term: None }
     }
 
     /// Takes over the length of leases from the configuration.
@@ -80,6 +87,21 @@ impl Grants {
         if length != self.length {
             (self.length, self.changed) = (length, now);
         }
+    }
+
+    /// Records that this program runs; due every second. After a stall, healthy members get a whole lease of time to ask
+    /// again, as they do from a new leader.
+    pub fn note_running(&mut self, now: Instant) {
+        if self.was_stalled(now)
+            && let Some(held) = &mut self.term
+        {
+            held.resumed = now;
+        }
+        self.running = Some(now);
+    }
+
+    fn was_stalled(&self, now: Instant) -> bool {
+        self.running.is_some_and(|running| now > running + STALL)
     }
 
     /// Returns the maximum lease that the leader of `term` must record before it continues, if that has changed. A
@@ -104,7 +126,7 @@ impl Grants {
             }
             None => {
                 let (former, members) = (recorded, BTreeMap::new());
-                self.term = Some(Term { number: term, since: now, former, recorded, version, members });
+                self.term = Some(Term { number: term, since: now, resumed: now, former, recorded, version, members });
             }
         }
     }
@@ -130,8 +152,11 @@ impl Grants {
 
     /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::take`].
     pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
+        if self.was_stalled(now) {
+            return false;
+        }
         self.term.as_ref().is_some_and(|held| {
-            let former = held.since + held.former;
+            let former = (held.since + held.former).max(held.resumed + self.length.min(held.recorded));
             now > held.members.get(&node).map_or(former, |member| member.until.max(former)) + MARGIN
         })
     }
@@ -238,6 +263,19 @@ mod tests {
         let granted = grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).unwrap();
         assert_eq!(granted.version, Version(9), "it must know of that");
         assert!(!grants.take(NODE, end + LENGTH * 2));
+    }
+
+    #[test]
+    fn a_leader_that_was_stalled_waits_for_a_whole_lease() {
+        let (mut grants, now) = leader();
+        grants.note_running(now);
+        grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
+        let resumed = now + LENGTH * 3;
+        assert!(!grants.take(NODE, resumed), "it has not noticed the stall yet");
+        for seconds in 0..=11 {
+            grants.note_running(resumed + SECOND * seconds);
+            assert_eq!(grants.take(NODE, resumed + SECOND * seconds), seconds == 11);
+        }
     }
 
     #[test]

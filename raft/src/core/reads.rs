@@ -12,7 +12,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 
 use super::{Core, not_leading};
 use crate::transport::Purpose;
-use crate::transport::proto::{ReadIndexReply, ReadIndexRequest, read_index_reply};
+use crate::transport::proto::{ReadIndexReply, read_index_reply};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -21,15 +21,15 @@ impl Core {
     /// On the leader: the index that a linearizable read must have applied.
     pub(crate) async fn read_index(&self) -> Result<u64, String> {
         let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(READ_TIMEOUT, asked).await {
-            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+        match self.wait_with_leader(READ_TIMEOUT, asked).await {
+            Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             // The engine's own texts list its data structures.
-            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
+            Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
                 Err("the leader cannot reach a majority of the voters".into())
             }
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
-            Err(_) => Err(format!("no quorum responded within {READ_TIMEOUT:?}")),
+            Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
+            Some(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
+            None => Err("no quorum responded in time".into()),
         }
     }
 
@@ -72,7 +72,7 @@ impl Core {
     async fn read_index_of(&self, member: u64) -> Result<u64, String> {
         let call = async {
             let mut client = self.dialer.client(member, &self.address(member), Purpose::Proposal)?;
-            client.read_index(ReadIndexRequest { from: self.identity.node_id.0 }).await
+            client.read_index(self.dialer.read_index_request()).await
         };
         match call.await.map_err(|status| status.message().to_owned())?.into_inner().outcome {
             Some(read_index_reply::Outcome::Index(index)) => Ok(index),

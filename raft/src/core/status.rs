@@ -21,6 +21,10 @@ impl Core {
         let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_missed().await });
         let spare = Arc::clone(self);
         let _follow = basalt_runtime::spawn("raft-follow", async move { spare.follow_relays().await });
+        let pulsing = Arc::clone(self);
+        let _pulse = basalt_runtime::spawn("raft-pulse", async move { pulsing.pulse().await });
+        let watchdog = Arc::clone(self);
+        let _stalls = self.thread.spawn("raft-stalls", async move { watchdog.watch_stalls().await });
         // On the engine's thread, because its metrics change several times per commit.
         let _campaign = self.thread.spawn("raft-campaign", async move { candidate.campaign().await });
         let watching = self.thread.spawn("raft-status", async move { watcher.follow_engine().await });

@@ -2,19 +2,20 @@
 //!
 //! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains it (no
 //! leader, no connection, refused), it is retried until `leader_wait`. Once a log may contain it, it is never resent:
-//! it ends with a response or with `Unknown`.
+//! it ends with a response or with `Unknown`. No time limit runs while the leader is merely slow: see [`ContactTimeout`].
 
 use std::error::Error as _;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version, codec};
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::RaftCluster;
-use crate::core::{Core, Refusal, not_leading};
+use crate::core::{ContactTimeout, Core, Refusal, not_leading};
 use crate::store::log::MAX_COMMAND;
 use crate::transport::Purpose;
 use crate::transport::proto::{NotLeader, ProposeReply, ProposeRequest, propose_reply};
@@ -38,7 +39,7 @@ const GRACE: Duration = Duration::from_millis(200);
 impl RaftCluster {
     pub(super) async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
         let began = Instant::now();
-        let answer = self.try_until_answered(&command, began + self.options.leader_wait).await;
+        let answer = self.try_until_answered(&command).await;
         match &answer {
             Ok(_) => self.metrics.commit_seconds.observe(began.elapsed().as_secs_f64()),
             Err(ProposeError::Rejected(_)) => {}
@@ -49,12 +50,13 @@ impl RaftCluster {
         answer
     }
 
-    async fn try_until_answered(&self, command: &Command, deadline: Instant) -> Result<Applied, ProposeError> {
+    async fn try_until_answered(&self, command: &Command) -> Result<Applied, ProposeError> {
         let level = command.feature_level();
         let request = Request::encode(command).map_err(|e| ProposeError::Storage(e.to_string()))?;
         if request.as_bytes().len() > MAX_COMMAND {
             return Err(too_large(request.as_bytes().len()).into());
         }
+        let mut time_limit = ContactTimeout::new(self.options.leader_wait);
         let mut leadership = self.leadership();
         loop {
             leadership.mark_unchanged();
@@ -62,14 +64,14 @@ impl RaftCluster {
             too_new(&self.current(), level)?;
             let why = match self.attempt(&core, &request, level).await {
                 Attempt::Answered(index, answer) => {
-                    self.applied(Version(index)).await.map_err(ProposeError::Unknown)?;
+                    self.applied(&core, Version(index)).await.map_err(ProposeError::Unknown)?;
                     return answer.map(|()| Applied { version: Version(index) }).map_err(ProposeError::Rejected);
                 }
                 Attempt::Storage(why) => return Err(ProposeError::Storage(why)),
                 Attempt::Unknown(why) => return Err(ProposeError::Unknown(why)),
                 Attempt::NotExecuted(why) => why,
             };
-            if Instant::now() + PAUSE > deadline {
+            if time_limit.has_ended(core.expects_progress()) {
                 return Err(ProposeError::NoLeader(why));
             }
             // A timeout is the normal case; the sender lives in self.
@@ -98,9 +100,8 @@ impl RaftCluster {
             Ok(guard) => guard,
             Err(attempt) => return attempt,
         };
-        let limit = self.options.commit_wait;
-        let Ok(written) = timeout(limit, core.batcher.write(request)).await else {
-            return Attempt::Unknown(format!("no quorum confirmed it within {limit:?}"));
+        let Some(written) = core.wait_with_leader(self.options.commit_wait, core.batcher.write(request)).await else {
+            return Attempt::Unknown("no quorum confirmed it in time".into());
         };
         match written {
             Ok(written) => match written.data {
@@ -123,8 +124,12 @@ impl RaftCluster {
             Ok(client) => client,
             Err(status) => return Attempt::NotExecuted(status.message().to_owned()),
         };
-        let message =
-            ProposeRequest { from: core.identity.node_id.0, command: request.as_bytes().clone(), feature_level: level };
+        let message = ProposeRequest {
+            from: core.identity.node_id.0,
+            command: request.as_bytes().clone(),
+            feature_level: level,
+            sender_level: FEATURE_LEVEL,
+        };
         let call = async move { client.propose(message).await };
         match core.while_leads(leader, self.options.commit_wait + GRACE, call).await {
             Ok(Ok(reply)) => from_reply(reply.into_inner()),
@@ -137,14 +142,11 @@ impl RaftCluster {
     }
 
     /// Waits until this member has applied `version`.
-    async fn applied(&self, version: Version) -> Result<StateView, String> {
+    async fn applied(&self, core: &Core, version: Version) -> Result<StateView, String> {
         let mut applied = self.published.state.applied.subscribe();
-        let limit = self.options.commit_wait;
         let fetch = async {
-            if let Ok(core) = self.core() {
-                // Boxed: it is large, and only spare members use it.
-                Box::pin(core.fetch(version)).await;
-            }
+            // Boxed: it is large, and only spare members use it.
+            Box::pin(core.fetch(version)).await;
             pending().await
         };
         let reached = async {
@@ -155,10 +157,10 @@ impl RaftCluster {
                 never = fetch => never,
             }
         };
-        match timeout(limit, reached).await {
-            Ok(Ok(())) => Ok(self.current()),
-            Ok(Err(_)) => Err("this member has stopped".into()),
-            Err(_) => Err(format!("it is in the log at {version}, but was not applied here within {limit:?}")),
+        match core.wait_with_leader(self.options.commit_wait, reached).await {
+            Some(Ok(())) => Ok(self.current()),
+            Some(Err(_)) => Err("this member has stopped".into()),
+            None => Err(format!("it is in the log at {version}, but was not applied here in time")),
         }
     }
 
@@ -188,14 +190,14 @@ impl RaftCluster {
     }
 
     pub(super) async fn read_linearizable(&self) -> Result<StateView, ReadError> {
-        let deadline = Instant::now() + self.options.leader_wait;
+        let mut time_limit = ContactTimeout::new(self.options.leader_wait);
         let mut leadership = self.leadership();
         loop {
             leadership.mark_unchanged();
             let core = self.core().map_err(|refusal| ReadError(refusal.to_string()))?;
             match core.ask_read_index(self.options.commit_wait).await {
-                Ok(index) => return self.applied(Version(index)).await.map_err(ReadError),
-                Err(why) if Instant::now() + PAUSE > deadline => return Err(ReadError(why)),
+                Ok(index) => return self.applied(&core, Version(index)).await.map_err(ReadError),
+                Err(why) if time_limit.has_ended(core.expects_progress()) => return Err(ReadError(why)),
                 // A timeout is the normal case; the sender lives in self.
                 Err(_) => drop(timeout(PAUSE, leadership.changed()).await),
             }

@@ -70,6 +70,19 @@ fn an_odd_number_votes_and_never_more_than_asked() {
 }
 
 #[test]
+fn a_large_cluster_has_five_voters_by_default() {
+    use basalt_model::level::{LEVEL_10, LEVEL_11};
+    let all: Vec<(u64, &str, bool)> = (1..=7).map(|id| (id, "a", false)).collect();
+    for (members, feature_level, change) in
+        [(6, LEVEL_11, None), (7, LEVEL_10, None), (7, LEVEL_11, set(&[1, 2, 3, 4, 5]))]
+    {
+        let state = ClusterState { feature_level, ..state(&all[..members]) };
+        let learners: Vec<u64> = (4..=members as u64).collect();
+        assert_eq!(next(&state, &group(&[1, 2, 3], &learners)), change);
+    }
+}
+
+#[test]
 fn voters_are_spread_and_stay_where_that_is_equal() {
     let state = state(&[(1, "a", false), (2, "a", false), (3, "a", false), (4, "b", false), (5, "c", false)]);
     assert_eq!(next(&state, &group(&[1, 2, 3], &[4, 5])), set(&[1, 4, 5]));

@@ -17,7 +17,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::content::Content;
-use super::queue::{Op, Queue, Reply};
+use super::queue::{Op, Queue, Reply, Writes};
 use super::replay::{Replayed, replay, segment_numbers};
 use super::reserve;
 use super::segment::{self, Head, Kind};
@@ -112,6 +112,11 @@ impl Log {
     /// Whether the log can no longer be written because the disk is full.
     pub(crate) fn out_of_space(&self) -> bool {
         self.0.spare.out_of_space()
+    }
+
+    /// Progress of the writer. Never waits for it.
+    pub(crate) fn writes(&self) -> Writes {
+        self.0.queue.writes()
     }
 
     pub(crate) fn purged(&self) -> Option<LogId> {

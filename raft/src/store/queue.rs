@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -38,6 +39,16 @@ pub(crate) type Reply = oneshot::Sender<io::Result<()>>;
 pub(crate) struct Queue {
     state: Mutex<State>,
     wake: Condvar,
+    /// Counts the beginning and the end of each write, so it is odd during one.
+    write_events: AtomicU64,
+}
+
+/// Progress of the writer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Writes {
+    /// Number of writes that have ended.
+    pub(crate) ended: u64,
+    pub(crate) is_writing: bool,
 }
 
 #[derive(Default)]
@@ -66,6 +77,19 @@ impl Queue {
         drop(state);
         self.wake.notify_one();
         Ok(())
+    }
+
+    /// Runs a write, which [`Queue::writes`] shows meanwhile.
+    pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.write_events.fetch_add(1, Ordering::Relaxed);
+        let written = write();
+        self.write_events.fetch_add(1, Ordering::Relaxed);
+        written
+    }
+
+    pub(crate) fn writes(&self) -> Writes {
+        let events = self.write_events.load(Ordering::Relaxed);
+        Writes { ended: events / 2, is_writing: events % 2 == 1 }
     }
 
     pub(crate) fn set_committed(&self, committed: LogId) {

@@ -114,14 +114,20 @@ impl Spare {
         match &*state {
             State::Ready(length) if *length >= needed => {
                 let length = *length;
+                // Each proposal takes this lock, and must not block its thread while the disk hangs.
+                drop(state);
                 fs::rename(self.dir.join("spare"), path)?;
                 sync_dir(&self.dir).map_err(into_io)?;
-                *state = State::Making;
+                let mut state = self.lock();
+                if !matches!(*state, State::Stopped) {
+                    *state = State::Making;
+                }
                 self.changed.notify_all();
                 Ok(length)
             }
             // A commit larger than a segment is rare, and its segment is created on the spot.
             State::Ready(_) => {
+                drop(state);
                 make(&self.dir, path, needed)?;
                 Ok(needed)
             }

@@ -96,7 +96,7 @@ impl Writer {
                 self.take(op, &mut batch);
             }
             let stop = batch.stop;
-            if let Err(failed) = self.commit(batch) {
+            if let Err(failed) = queue.track(|| self.commit(batch)) {
                 error!(error = %failed, path = %self.current.path.display(), "the replicated log cannot be written");
                 // Answers all later operations with the error.
                 refuse_all(queue, &failed);

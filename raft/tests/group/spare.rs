@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basalt_model::command::MemberCommand;
-use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::level::LEVEL_10;
 use basalt_model::member::Announcement;
 use basalt_model::member::voting::MAX_LEARNERS;
 use basalt_model::{Cluster, Command, NodeId};
@@ -17,7 +17,7 @@ async fn with_spare_members() -> Vec<Node> {
     let mut nodes = group(3 + MAX_LEARNERS + 2).await;
     let first = &nodes[0].cluster;
     for member in first.view().members.values() {
-        let announcement = Box::new(Announcement { feature_level: FEATURE_LEVEL, ..member.announced.clone() });
+        let announcement = Box::new(Announcement { feature_level: LEVEL_10, ..member.announced.clone() });
         let announce = Command::Member(MemberCommand::Announce { id: member.id, announcement });
         while first.propose(announce.clone()).await.is_err() {}
     }

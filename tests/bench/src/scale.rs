@@ -39,6 +39,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let bed = Testbed::start(&Options::fake(AGENTS))?;
     let (first, others) = bed.nodes.split_first().context("no nodes")?;
     first.init()?;
+    // The other members have no log, and cannot vote.
+    first.basalt(&["config", "set", &format!("cluster.max_voters={VOTERS}")])?;
     // The default subnet is too small.
     first.basalt(&["network", "set", "basaltbr0", "ipv4.address=172.20.0.1/16"])?;
     others[..VOTERS - 1].iter().try_for_each(|node| first.admit(node))?;

@@ -44,7 +44,7 @@ fn spare_members_work_through_every_loss() {
     require!(facility::testbed());
     let bed = cluster(MEMBERS);
     write(&bed.nodes[0].api(), "begun", "yes").unwrap();
-    bed.nodes[0].basalt(&["config", "set", "cluster.offline_threshold=10"]).unwrap();
+    bed.nodes[0].basalt(&["config", "set", "cluster.offline_threshold=10", "cluster.max_voters=3"]).unwrap();
     let [learners, spare] = settled(&bed, &bed.nodes[0], MEMBERS);
     launch("a", spare[0], spare[1]);
 

@@ -15,11 +15,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Health, Member, Role};
-use crate::level::LEVEL_10;
+use crate::level::{LEVEL_10, LEVEL_11};
 use crate::{ClusterState, NodeId, keys};
 
 /// Most healthy learners. With 1,000 members, each relays the log to about 125.
 pub const MAX_LEARNERS: usize = 8;
+
+/// Members from which five vote by default, so that two may fail at the same time.
+const LARGE_CLUSTER: usize = 7;
+
+/// Returns how many members vote at most.
+pub fn max_voters(state: &ClusterState) -> usize {
+    // A leader of level 10 would undo the change.
+    let is_large = state.members.len() >= LARGE_CLUSTER && state.feature_level >= LEVEL_11;
+    keys::cluster::MAX_VOTERS.of(&state.config).unwrap_or(if is_large { 5 } else { 3 })
+}
+
+/// Whether the cluster has enough members that may vote for a majority without any one of them.
+pub fn has_three_voters(state: &ClusterState) -> bool {
+    let joined = || state.members.values().filter(|member| !member.awaited);
+    match joined().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
+        0 => joined().count() >= 3,
+        eligible => eligible == 3,
+    }
+}
 
 /// The group's membership, as the engine has it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -123,7 +142,7 @@ pub fn is_heard(member: &Member) -> bool {
 }
 
 fn choose<'a>(state: &ClusterState, among: impl Iterator<Item = &'a Member>, group: &Group, me: u64) -> BTreeSet<u64> {
-    let limit = keys::cluster::MAX_VOTERS.of(&state.config);
+    let limit = max_voters(state);
     let mut candidates: Vec<(u64, &str, bool)> = among
         .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == me || is_heard(m)))
         .filter(|(id, _, healthy)| group.voters.contains(id) || *healthy)

@@ -1,0 +1,89 @@
+//! Followers that are of no use to the leader: they do not answer, or they store no entries. One whose disk hangs still
+//! answers heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::async_runtime::Instant as _;
+
+use crate::types::Metrics;
+
+/// Interval between two observations.
+pub(super) const TICK: Duration = Duration::from_millis(250);
+
+/// The last observation of each follower; empty while this member does not lead.
+#[derive(Debug, Default)]
+pub(crate) struct Followers(Mutex<BTreeMap<u64, Observation>>);
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Observation {
+    /// Index of the last entry that the follower has stored.
+    stored: u64,
+    /// Index of the leader's last entry.
+    wanted: u64,
+    answers: bool,
+    /// How long it has been of no use.
+    silence: Duration,
+}
+
+impl Observation {
+    /// Adds the silence of the observation before this one, unless it has ended.
+    fn after(self, earlier: Observation) -> Observation {
+        let is_stuck = self.stored == earlier.stored && self.stored < earlier.wanted;
+        let silence = if is_stuck || !self.answers { earlier.silence + TICK } else { Duration::ZERO };
+        Observation { silence, ..self }
+    }
+}
+
+impl Followers {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Observation>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Observes all followers. One that has not answered for `timeout` is silent.
+    pub(super) fn tick(&self, seen: &Metrics, timeout: Duration) {
+        let mut observations = self.lock();
+        let earlier = std::mem::take(&mut *observations);
+        for (id, matched) in seen.replication.iter().flatten() {
+            if *id == seen.id {
+                continue;
+            }
+            let answered = seen.heartbeat.as_ref().and_then(|all| all.get(id)?.as_ref());
+            let observation = Observation {
+                stored: matched.as_ref().map_or(0, |entry| entry.index()),
+                wanted: seen.last_log_index.unwrap_or(0),
+                answers: answered.is_some_and(|at| at.into_inner().elapsed() <= timeout),
+                silence: Duration::ZERO,
+            };
+            observations.insert(*id, observation.after(earlier.get(id).copied().unwrap_or_default()));
+        }
+    }
+
+    /// How long a follower has been of no use.
+    pub(crate) fn silence(&self, id: u64) -> Duration {
+        self.lock().get(&id).map_or(Duration::ZERO, |observation| observation.silence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The silence after observations of the stored entry, the leader's last entry, and whether the follower answers.
+    fn silence(observations: &[(u64, u64, bool)]) -> Duration {
+        let observe = |earlier, &(stored, wanted, answers): &(u64, u64, bool)| {
+            Observation { stored, wanted, answers, silence: Duration::ZERO }.after(earlier)
+        };
+        observations.iter().fold(Observation::default(), observe).silence
+    }
+
+    #[test]
+    fn a_follower_that_answers_but_stores_nothing_is_silent() {
+        assert_eq!(silence(&[(5, 5, true); 4]), Duration::ZERO, "there is nothing to store");
+        assert_eq!(silence(&[(5, 9, true), (6, 12, true), (7, 15, true)]), Duration::ZERO, "it is only slow");
+        assert_eq!(silence(&[(5, 6, true); 4]), TICK * 3);
+        assert_eq!(silence(&[(5, 5, false); 4]), TICK * 4);
+        assert_eq!(silence(&[(5, 6, true), (5, 6, true), (6, 6, true)]), Duration::ZERO);
+    }
+}

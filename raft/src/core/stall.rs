@@ -1,0 +1,91 @@
+//! A leader that cannot work gives up its lead.
+//!
+//! The engine has a thread of its own, and keeps sending heartbeats while the disk hangs or all other threads of the
+//! program are blocked. Nobody would start an election then, although this leader grants no leases, and all members would
+//! stop their guests. So this watch runs on the engine's thread.
+//!
+//! It counts its own ticks instead of reading a clock: a pause of the whole program is no stall.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use basalt_model::keys::cluster::OFFLINE_THRESHOLD;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::Core;
+use super::followers::TICK;
+
+/// A stall may take this part of a lease: members stop their guests after two thirds, and the next leader needs a moment.
+const PARTS_OF_LEASE: u32 = 5;
+const SHORTEST_LIMIT: Duration = Duration::from_millis(1500);
+const LONGEST_LIMIT: Duration = Duration::from_secs(4);
+
+/// Measures how long a counter has stood still while it should have advanced.
+#[derive(Debug, Default)]
+struct Standstill {
+    count: u64,
+    duration: Duration,
+}
+
+impl Standstill {
+    fn tick(&mut self, count: u64, is_due: bool) -> Duration {
+        self.duration = if is_due && count == self.count { self.duration + TICK } else { Duration::ZERO };
+        self.count = count;
+        self.duration
+    }
+}
+
+impl Core {
+    /// Shows that the runtime of the caller works. Runs until it is dropped.
+    pub(super) async fn pulse(&self) {
+        loop {
+            sleep(TICK).await;
+            self.pulses.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Watches this member and, while it leads, its followers. Runs until it is dropped.
+    pub(super) async fn watch_stalls(&self) {
+        let mut workers = Standstill::default();
+        let mut disk = Standstill::default();
+        let mut has_resigned = false;
+        loop {
+            sleep(TICK).await;
+            self.followers.tick(&self.engine_metrics(), self.election_max);
+            let blocked = workers.tick(self.pulses.load(Ordering::Relaxed), true);
+            let writes = self.log.writes();
+            let hanging = disk.tick(writes.ended, writes.is_writing);
+            let view = self.published.state.view.borrow().clone();
+            let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
+            let limit = (lease / PARTS_OF_LEASE).clamp(SHORTEST_LIMIT, LONGEST_LIMIT);
+            if blocked.max(hanging) < limit {
+                if std::mem::take(&mut has_resigned) {
+                    self.raft.runtime_config().heartbeat(true);
+                }
+            } else if !has_resigned
+                && self.others_can_elect()
+                && let Some(target) = self.transfer_target(&view)
+            {
+                has_resigned = true;
+                warn!(
+                    ?blocked,
+                    ?hanging,
+                    target,
+                    "this leader is stalled: transferring leadership; check its state disk"
+                );
+                // The transfer may need a connection of a blocked thread. Without heartbeats, an election follows anyway.
+                self.raft.runtime_config().heartbeat(false);
+                // An engine that has stopped is reported by `watch`.
+                let _ = self.raft.trigger().transfer_leader(target).await;
+            }
+        }
+    }
+
+    /// Whether the other voters are a majority. Otherwise a stalled leader is better than none.
+    fn others_can_elect(&self) -> bool {
+        let seen = self.engine_metrics();
+        let voters = || seen.membership_config.membership().voter_ids();
+        voters().filter(|id| *id != seen.id && self.caught_up(*id)).count() * 2 > voters().count()
+    }
+}

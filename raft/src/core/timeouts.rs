@@ -1,0 +1,74 @@
+//! Time limits for proposals and reads. A busy leader is slow, but will answer. So a limit only counts from the last
+//! contact with a leader that has a quorum.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Core;
+
+/// Longest wait, even with that contact. The API gives up on a proposal a little later.
+const LONGEST_WAIT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A time limit that is put off while there is a working leader.
+#[derive(Debug)]
+pub(crate) struct ContactTimeout {
+    limit: Duration,
+    begun: Instant,
+    last_contact: Instant,
+}
+
+impl ContactTimeout {
+    pub(crate) fn new(limit: Duration) -> Self {
+        let now = Instant::now();
+        ContactTimeout { limit, begun: now, last_contact: now }
+    }
+
+    /// Whether the time is up. Must be called at short intervals.
+    pub(crate) fn has_ended(&mut self, has_contact: bool) -> bool {
+        if has_contact {
+            self.last_contact = Instant::now();
+        }
+        self.last_contact.elapsed() >= self.limit || self.begun.elapsed() >= LONGEST_WAIT.max(self.limit)
+    }
+}
+
+impl Core {
+    /// Whether waiting may help: there is a leader with a quorum, and this member can store its entries.
+    pub(crate) fn expects_progress(&self) -> bool {
+        self.is_current() && !self.stopping.is_cancelled() && self.log.admit_reserved().is_ok()
+    }
+
+    /// Waits for `work`. Returns `None` after `limit` without a working leader.
+    pub(crate) async fn wait_with_leader<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        let mut time_limit = ContactTimeout::new(limit);
+        loop {
+            if let Ok(done) = timeout(POLL_INTERVAL, &mut work).await {
+                return Some(done);
+            }
+            if time_limit.has_ended(self.expects_progress()) {
+                return None;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_counts_from_the_last_contact_with_a_leader() {
+        for (contact_seconds, waited_seconds) in [(0, 3), (6, 9), (60, LONGEST_WAIT.as_secs())] {
+            let begun = Instant::now();
+            let mut time_limit = ContactTimeout::new(Duration::from_secs(3));
+            while !time_limit.has_ended(begun.elapsed() <= Duration::from_secs(contact_seconds)) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            assert_eq!(begun.elapsed().as_secs(), waited_seconds);
+        }
+    }
+}
