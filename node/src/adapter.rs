@@ -10,6 +10,7 @@ pub mod guest_ends;
 pub mod guests;
 pub mod images;
 pub mod membership;
+pub mod own_guests;
 mod publish;
 pub mod telemetry;
 pub mod volumes;

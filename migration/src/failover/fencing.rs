@@ -21,7 +21,7 @@ use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
 
 use crate::context::{Agent, Context};
-use crate::lease::guard::Locked;
+use crate::lease::guard::{Locked, Presence};
 use crate::lease::rules::Permission;
 use crate::state::Guarded;
 
@@ -49,13 +49,27 @@ fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
     let is_deleted = instance.run.intent == Intent::Deleted;
     // This comes first because it is asked of all instances, and takes far less time than a look at their configuration.
     let has_data = view.standbys.contains_key(&instance.id) || view.is_shared_volume(instance.id);
-    has_data && !is_deleted && view.wants_failover(instance) && view.stays_with_member(instance).is_none()
+    has_data && !is_deleted && view.wants_failover(instance) && view.automatic_failover_obstacle(instance).is_none()
 }
 
 /// Whether the guest may only run under a lease. On a member that was said to be off, that holds for all.
 fn is_bound(view: &ClusterState, instance: &Instance) -> bool {
-    let is_fenced = instance.placement.owner().is_some_and(|(owner, _)| view.is_fenced(owner));
-    instance.is_guarded() || is_fenced || is_wanted(view, instance)
+    may_be_taken_over(view, instance) || is_wanted(view, instance)
+}
+
+/// Whether the leader takes over the instance when the lease ends.
+fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
+    instance.is_guarded() || view.is_off(instance)
+}
+
+/// Whether the cluster may rely on a guard that no longer exists. After a clean stop it does not, and the guests run on
+/// for as long as it takes to get a lease.
+async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
+    match ctx.guard.presence().await {
+        Presence::Alive => false,
+        Presence::Dead => true,
+        Presence::Dismissed => view.assigned_to(ctx.me).any(|instance| may_be_taken_over(view, instance)),
+    }
 }
 
 fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> Locked {
@@ -84,7 +98,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             locked = locked_volumes(&view, &bound);
         }
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
-        if !bound.is_empty() && ctx.leases.killed_at().is_none() && !ctx.guard.is_alive() {
+        if !bound.is_empty() && ctx.leases.killed_at().is_none() && lacks_guard(ctx, &view).await {
             ctx.leases.assume(GRACE);
         }
         // Before that, an old state may not show them yet.
@@ -104,6 +118,9 @@ pub async fn run(agent: Arc<dyn Agent>) {
             }
         }
         let may_run_now = matches!(ctx.leases.permission(), Permission::Run(_));
+        if may_run_now {
+            ctx.leases.stopped().clear();
+        }
         if std::mem::replace(&mut may_run, may_run_now) != may_run_now {
             if !may_run_now && !bound.is_empty() {
                 tracing::warn!("no contact with the cluster: stopping the instances that other members may take over");
@@ -140,7 +157,7 @@ pub async fn notify(agent: Arc<dyn Agent>) {
         // The guard has to know a guest first.
         for (id, epoch, on) in changes.into_iter().filter(|(id, _, on)| !on || ctx.guarded.contains(*id)) {
             if ctx.supervisor.shutdown().is_cancelled() {
-                // If the host shuts down, too, the guard is about to end.
+                // The guard is about to end.
                 return;
             }
             let change = FailoverCommand::Guard { id, epoch, on };
@@ -155,6 +172,8 @@ pub async fn notify(agent: Arc<dyn Agent>) {
 pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
     match ctx.leases.permission() {
         _ if !is_bound(view, instance) => true,
+        // After a boot, the lease arrives before there is a guard. If the agent hung then, nothing would end the guest.
+        Permission::Run(_) if instance.is_guarded() && !ctx.guarded.contains(instance.id) => false,
         Permission::Run(version) => view.version >= version,
         Permission::Unknown | Permission::Stop | Permission::Kill => false,
     }
@@ -197,27 +216,99 @@ pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdi
         Permission::Kill => driver.stop(instance.id, killed).await,
     };
     Verdict::Held(match stopped {
-        Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
+        Ok(()) | Err(Error::NotFound { .. }) => {
+            ctx.leases.stopped().insert(instance.id);
+            Pass::Done
+        }
         Err(error) => Pass::Later(error.into()),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::{NodeId, testing};
+    use basalt_model::command::WarningCommand;
+    use basalt_model::instance::{Phase, Placement, Report};
+    use basalt_model::member::{Health, Role};
+    use basalt_model::warning::{Cause, Kind};
+    use basalt_model::{Epoch, Generation, NodeId, Timestamp, Version, WarningId, testing};
 
     use super::*;
+    use crate::lease::Leases;
+
+    const KEEPER: NodeId = NodeId(2);
+
+    /// Three members, and an instance with failover on the first, of which the second has a copy.
+    fn protected() -> (ClusterState, Instance) {
+        let mut state = ClusterState { feature_level: basalt_model::level::FEATURE_LEVEL, ..ClusterState::default() };
+        for id in [1, 2, 3].map(NodeId) {
+            state.members.insert(id, testing::member(id, &format!("node{id}")));
+        }
+        let mut web = testing::instance("web");
+        web.spec.config = testing::map(&[("replication.failover", "true")]);
+        web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        state.standbys.insert(web.id, [KEEPER].into());
+        (state, web)
+    }
 
     #[test]
-    fn only_guests_with_a_copy_elsewhere_end_with_the_lease() {
-        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
-        web.spec.config = testing::map(&[("replication.failover", "true")]);
-        assert!(!is_bound(&state, &web), "nobody could take over, as on a cluster's only member");
-        state.standbys.insert(web.id, [NodeId(2)].into());
+    fn a_guest_ends_with_the_lease_only_if_another_member_could_take_over() {
+        let (state, mut web) = protected();
         assert!(is_bound(&state, &web));
+        let is_bound_after = |change: &dyn Fn(&mut ClusterState)| {
+            let mut changed = state.clone();
+            change(&mut changed);
+            is_bound(&changed, &web)
+        };
+        assert!(!is_bound_after(&|state| {
+            state.standbys.remove(&web.id);
+        }));
+        assert!(!is_bound_after(&|state| {
+            state.members.remove(&NodeId(3));
+        }));
+        assert!(!is_bound_after(
+            &|state| state.members.get_mut(&NodeId(3)).unwrap().roles = [Role::DatabaseClient].into()
+        ));
+        assert!(!is_bound_after(
+            &|state| state.members.get_mut(&KEEPER).unwrap().health = Health::Offline { since: Timestamp(1) }
+        ));
+        assert!(!is_bound_after(&|state| {
+            let entity = "/1.0/instances/web".to_owned();
+            let cause =
+                Cause { kind: Kind::StandbyCopy, project: Some(web.project.clone()), entity, node: Some(KEEPER) };
+            let late = WarningCommand::Raise {
+                id: WarningId(uuid::Uuid::max()),
+                cause,
+                message: "late".into(),
+                at: Timestamp(1),
+            };
+            state.apply(&Command::Warning(late)).unwrap();
+        }));
         web.run.intent = Intent::Frozen;
         assert!(is_bound(&state, &web), "it runs after that");
         web.spec.config.clear();
         assert!(!is_bound(&state, &web));
+        web.pending.guarded = Some(Epoch(1));
+        assert!(is_bound(&state, &web), "the cluster still relies on it");
+    }
+
+    #[test]
+    fn a_guest_that_was_stopped_for_the_lease_is_not_shown_as_running() {
+        let (mut state, mut web) = protected();
+        web.report = Some(Report {
+            epoch: Epoch(1),
+            generation: Generation(1),
+            phase: Phase::Running,
+            made: true,
+            request: 0,
+            reason: None,
+            at: Timestamp(1),
+        });
+        state.instances.insert(web.id, web.clone());
+        let view = StateView::new(Version(1), Arc::new(state));
+        let leases = Leases::default();
+        let runs = || leases.with_stopped_guests(view.clone()).instances.get(&web.id).unwrap().runs();
+        assert!(runs());
+        leases.stopped().insert(web.id);
+        assert!(!runs());
     }
 }

@@ -8,10 +8,10 @@
 //! and looking at the others would interfere with what the agent does to them.
 //!
 //! **Failure.** If the guard is killed, the agent starts another one within a second. If both are killed, the next agent gives
-//! the guests a few seconds in which it has to get a new lease.
+//! the guests a few seconds in which it has to get a new lease. An agent that stops cleanly ends its guard, once the cluster
+//! knows that nobody may take over.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::{Drivers, Error};
 use basalt_model::instance::StopMode;
 use basalt_model::{InstanceId, PoolName, VolumeId};
-use basalt_runtime::{CommandRunner, HostRunner, Invocation, host_info};
+use basalt_runtime::{CommandRunner, HostRunner, Invocation, host_info, spawn_blocking};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -86,9 +86,9 @@ impl Guard {
         Guard { settings, runner, orders: tokio::sync::Mutex::default() }
     }
 
-    /// Whether a process of this agent or an earlier one guards the guests.
-    pub(crate) fn is_alive(&self) -> bool {
-        is_alive(&self.settings.state_dir)
+    /// Returns what has become of the process of this agent or an earlier one.
+    pub(crate) async fn presence(&self) -> Presence {
+        presence(&self.settings.state_dir).await
     }
 
     /// Notifies the process when to kill these guests. Starts it if necessary; without guests, it exits.
@@ -112,22 +112,15 @@ impl Guard {
         }
         *orders = None;
         if guests.is_empty() {
-            return self.dismiss();
+            return dismiss(&self.settings.state_dir).await;
         }
         *orders = Some(self.start(&order).await?);
         Ok(())
     }
 
-    /// Ends the process of an earlier agent, which would kill guests that nobody takes over any more.
-    fn dismiss(&self) -> io::Result<()> {
-        let record = self.settings.state_dir.join(RECORD);
-        let Some(former) = read(&record) else { return Ok(()) };
-        former.kill()?;
-        std::fs::remove_file(record)
-    }
-
     async fn start(&self, order: &[u8]) -> io::Result<pipe::Sender> {
-        let log = File::options().create(true).append(true).open(self.settings.state_dir.join("guard.log"))?;
+        let log = self.settings.state_dir.join("guard.log");
+        let log = tokio::fs::File::options().create(true).append(true).open(log).await?.into_std().await;
         let ((reader, writer), (answer, reported)) = (io::pipe()?, io::pipe()?);
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
@@ -148,16 +141,39 @@ impl Guard {
     }
 }
 
-/// Whether there is such a process for the node with this state directory.
-pub fn is_alive(state_dir: &Path) -> bool {
-    read(&state_dir.join(RECORD)).is_some_and(Process::alive)
+/// What has become of the guard process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    Alive,
+    /// It has ended unexpectedly, and the cluster may still rely on it.
+    Dead,
+    /// There was none, or an agent has ended it.
+    Dismissed,
 }
 
-/// Ends that process: the guests are not guarded any more.
-pub fn end(state_dir: &Path) {
-    if let Some(Err(error)) = read(&state_dir.join(RECORD)).map(Process::kill) {
-        tracing::error!(%error, "cannot terminate the guard process, which kills the guests that others could take over");
-    }
+/// Looks for the process of the node with this state directory.
+pub async fn presence(state_dir: &Path) -> Presence {
+    let record = state_dir.join(RECORD);
+    let found = spawn_blocking("find the guard", move || match read(&record) {
+        Some(process) if process.alive() => Presence::Alive,
+        Some(_) => Presence::Dead,
+        None => Presence::Dismissed,
+    });
+    found.await.unwrap_or(Presence::Dead)
+}
+
+/// Ends that process, which would kill guests that nobody takes over any more.
+///
+/// # Errors
+/// It cannot be killed, or its record cannot be removed.
+pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
+    let record = state_dir.join(RECORD);
+    let ended = spawn_blocking("end the guard", move || {
+        let Some(process) = read(&record) else { return Ok(()) };
+        process.kill()?;
+        std::fs::remove_file(record)
+    });
+    ended.await.map_err(io::Error::other)?
 }
 
 fn read(record: &Path) -> Option<Process> {
@@ -228,7 +244,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
             break;
         }
         if due <= Instant::now() {
-            kill(drivers, &order.guests).await;
+            kill(drivers, &order.guests, ATTEMPT).await;
             unlock(state_dir, &order.locked).await;
             due = Instant::now() + (since.elapsed() / 10).clamp(PAUSE, PAUSE * 10);
         }
@@ -236,15 +252,20 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
     Ok(())
 }
 
-/// Kills the guests, whether they run or not. One that does not die keeps no other one waiting.
-async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>) {
-    let all = drivers.all().flat_map(|driver| guests.iter().map(move |id| (driver, *id)));
+/// Kills the guests, whether they run or not, and waits for at most `limit`. One that does not die keeps no other one
+/// waiting. Each has a thread of its own, because an engine may block on a state disk that hangs.
+async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, limit: Duration) {
+    let all = drivers.all().flat_map(|driver| guests.iter().map(move |id| (Arc::clone(driver), *id)));
     let ends = all.map(|(driver, id)| async move {
-        let killed = driver.stop(id, StopMode { force: true, timeout_secs: None });
-        match timeout(ATTEMPT, killed).await {
-            Ok(Ok(()) | Err(Error::NotFound { .. })) => {}
-            Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
-            Err(_) => tracing::error!(instance = %id, "killing the guest is taking too long; trying again"),
+        let runtime = tokio::runtime::Handle::current();
+        let killed = spawn_blocking("kill a guest", move || {
+            runtime
+                .block_on(async { timeout(limit, driver.stop(id, StopMode { force: true, timeout_secs: None })).await })
+        });
+        match timeout(limit, killed).await {
+            Ok(Ok(Ok(Ok(()) | Err(Error::NotFound { .. })))) => {}
+            Ok(Ok(Ok(Err(error)))) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
+            _ => tracing::error!(instance = %id, "killing the guest is taking too long; trying again"),
         }
     });
     join_all(ends).await;

@@ -5,12 +5,13 @@
 //!  each pass: whose lease has ended? --> close it --> TakeOver for each guest with a copy --> members may have leases again
 //! ```
 //! An instance that its owner does not guard may still be running there. No member takes it over until an operator
-//! declares that the owner is off: see `stranded`.
+//! declares that the owner is off: see `stranded`. Neither is a copy started that is too old: see `old_copies`.
 //!
 //! **Failure.** If it is unknown whether a decision was applied, the lost members get no lease until another round has
 //! begun: from then on, decisions of the previous round are refused.
 
 mod attempts;
+mod old_copies;
 mod stranded;
 mod takeovers;
 
@@ -23,6 +24,7 @@ use basalt_model::command::FailoverCommand;
 use basalt_model::decision::warning;
 use basalt_model::failover::Round;
 use basalt_model::instance::{Instance, Intent, Placement};
+use basalt_model::member::Health;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, InstanceId, NodeId, ProposeError, StateView, Version, WarningId};
 use futures_util::future::join_all;
@@ -149,13 +151,20 @@ impl Failover {
         let instances: Vec<&Instance> =
             view.instances.values().filter(is_lost).filter(|i| is_concerned(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
+        self.attempts.follow_fences(view.failover.fenced.keys().copied().collect());
         if self.attempts.rest(&ids, Instant::now()) {
             return self.allow(lost, Version::default());
         }
         let mut copies = self.copies(view, &instances).await;
+        let mut too_old = Stranded::new();
+        for instance in &instances {
+            let reason = old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
+            too_old.extend(reason.map(|reason| (cause(instance), reason)));
+        }
         self.attempts.prefer_others(&mut copies, Instant::now());
         let (decisions, others) = self.decide(view, &instances, &copies);
         stranded.extend(others);
+        stranded.extend(too_old);
         self.attempts.looked(ids, !decisions.is_empty(), Instant::now());
         let cluster = &self.cluster;
         let outcomes = decisions.into_iter().map(|(instance, to, decision)| async move {
@@ -186,6 +195,16 @@ impl Failover {
             self.allow(lost, version);
         }
         self.warn(view, stranded).await;
+    }
+
+    /// Returns how long the owner has not been heard, by this leader or an earlier one.
+    fn silence_of_owner(&self, view: &StateView, instance: &Instance) -> Duration {
+        let Some((owner, _)) = instance.placement.owner() else { return Duration::ZERO };
+        let recorded = match view.members.get(&owner).map(|member| member.health) {
+            Some(Health::Offline { since }) => Duration::from_micros(self.clock.now().0.saturating_sub(since.0)),
+            Some(Health::Online) | None => Duration::ZERO,
+        };
+        recorded.max(self.heartbeats.silence(owner))
     }
 
     /// Returns the members that have the data of the `lost` instances and their groups, with its age in seconds.

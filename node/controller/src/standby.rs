@@ -8,7 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::decision::warning;
+use basalt_model::failover::NEEDS_THIRD_MEMBER;
 use basalt_model::instance::Instance;
+use basalt_model::member::voting::has_three_voters;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView, WarningId};
 use basalt_runtime::clock::Clock;
@@ -69,9 +71,11 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
             commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
         }
     }
-    let in_vain = |i: &&Instance| i.made() && !begun.contains(&i.id) && view.wants_failover(i);
+    let in_vain = |i: &&Instance| i.made() && view.wants_failover(i);
     for instance in view.instances.values().filter(in_vain) {
-        if let Some(why) = view.stays_with_member(instance) {
+        let lacks_data = if begun.contains(&instance.id) { None } else { view.stays_with_member(instance) };
+        let lacks_voters = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
+        if let Some(why) = lacks_data.or_else(lacks_voters) {
             missing.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
@@ -172,16 +176,19 @@ mod tests {
     }
 
     #[test]
-    fn failover_without_copies_has_no_effect() {
-        for (targets, is_vain) in [("0", true), ("1", false)] {
+    fn failover_needs_copies_and_a_third_member() {
+        for (targets, members, reason) in
+            [("0", 3, Some("replication.targets")), ("1", 2, Some("third member")), ("1", 3, None)]
+        {
             let mut state = cluster(&["web"], &[("replication.failover", "true"), ("replication.targets", targets)]);
+            if members == 3 {
+                state.members.insert(NodeId(3), testing::member(NodeId(3), "node3"));
+            }
             pass(&mut state, 20 << 30);
             let reported = reported(&state, Kind::StandbyCopy);
-            assert_eq!(
-                reported.iter().any(|why| why.contains("replication.failover has no effect")),
-                is_vain,
-                "{reported:?}"
-            );
+            let warning = reported.iter().find(|why| why.contains("replication.failover has no effect"));
+            assert_eq!(warning.is_some(), reason.is_some(), "{reported:?}");
+            assert!(warning.zip(reason).is_none_or(|(warning, reason)| warning.contains(reason)), "{reported:?}");
         }
     }
 

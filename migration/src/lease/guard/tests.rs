@@ -1,3 +1,4 @@
+use std::fs::File;
 use std::future::pending;
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
@@ -12,13 +13,14 @@ use uuid::Uuid;
 use super::*;
 
 const STUCK: InstanceId = InstanceId(Uuid::from_u128(1));
+const LIMIT: Duration = Duration::from_millis(500);
 
 /// An engine that answers no question, as when the agent hangs in the middle of one. All of its guests die but one.
 #[derive(Debug, Default)]
-struct Silent(Mutex<Vec<InstanceId>>);
+struct Silent(Mutex<BTreeSet<InstanceId>>);
 
 impl Silent {
-    fn killed(&self) -> Vec<InstanceId> {
+    fn killed(&self) -> BTreeSet<InstanceId> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -50,10 +52,14 @@ impl InstanceDriver for Silent {
     }
 
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
+        if id == STUCK {
+            // As a file call does while the disk hangs.
+            std::thread::sleep(LIMIT * 2);
+        }
         if id == STUCK || !mode.force {
             return pending().await;
         }
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(id);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
         Ok(())
     }
 
@@ -86,15 +92,17 @@ impl InstanceDriver for Silent {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn guests_die_although_the_engine_answers_nothing() {
     let engine = Arc::new(Silent::default());
     let driver: Arc<dyn InstanceDriver> = engine.clone();
     let drivers = Drivers::new([driver]);
     let [web, db] = [2, 3].map(|id| InstanceId(Uuid::from_u128(id)));
     for _ in 0..2 {
-        timeout(ATTEMPT * 2, kill(&drivers, &[STUCK, web, db].into())).await.expect("the stuck one is left for later");
-        assert_eq!(engine.killed(), [web, db]);
+        timeout(TIMEOUT, kill(&drivers, &[STUCK, web, db].into(), LIMIT))
+            .await
+            .expect("the stuck one is left for later");
+        assert_eq!(engine.killed(), [web, db].into());
     }
 }
 
@@ -107,8 +115,8 @@ async fn the_guard_of_an_earlier_agent_ends_if_nobody_takes_over() {
     std::fs::write(dir.path().join(RECORD), serde_json::to_vec(&process).unwrap()).unwrap();
     let settings = Settings { state_dir: dir.path().to_owned(), cgroup_prefix: String::new(), engine: "fake".into() };
     let guard = Guard::new(settings, Arc::new(HostRunner));
-    assert!(guard.is_alive());
+    assert_eq!(guard.presence().await, Presence::Alive);
     guard.notify(Duration::MAX, &BTreeSet::new(), &Locked::new()).await.unwrap();
     timeout(TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
-    assert!(!guard.is_alive());
+    assert_eq!(guard.presence().await, Presence::Dismissed);
 }

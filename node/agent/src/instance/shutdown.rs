@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_driver::{Drivers, InstanceDriver, State};
-use basalt_migration::lease::guard;
+use basalt_migration::lease::guard::{self, Presence};
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Config, Instance, StopMode};
 use basalt_model::keys::instance;
@@ -28,6 +28,8 @@ const END: Duration = Duration::from_secs(20);
 const SAVE: Duration = Duration::from_secs(15 * 60);
 /// Name of the task that reports to the cluster which guests others may take over.
 pub const REPORT_TASK: &str = "guests under a lease";
+/// Name of the task that starts the guard process, and gives it its orders.
+pub const LEASE_TASK: &str = "lease of guests";
 
 /// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
 /// reboot counts, too: systemd would kill the guests without waiting for them.
@@ -43,20 +45,23 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
     }
 }
 
-/// Keeps instances on this member while the host reboots: no other member takes over, and their guests have unlimited
-/// time to shut down. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
+/// Keeps instances on this member while its agent is stopped or its host reboots: no other member takes over, and their
+/// guests need no lease. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
 /// changes.
 pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
         // What the agent says last would otherwise count after the guard has ended.
         shutdown.gate().without(REPORT_TASK).await;
-        release(cluster).await
+        shutdown.gate().without(LEASE_TASK).await;
+        let is_guarded = cluster.view().assigned_to(cluster.standing().me).any(Instance::is_guarded);
+        // Without a guard there is nothing to revoke, and no reason to wait for a majority.
+        let has_no_guard = !is_guarded && guard::presence(state_dir).await == Presence::Dismissed;
+        has_no_guard || release(cluster).await
     };
-    match tokio::time::timeout(TIMEOUT, released).await {
-        Ok(true) => guard::end(state_dir),
-        Ok(false) | Err(_) => {
-            tracing::warn!("cannot notify the cluster of this host's shutdown: other members may take over")
-        }
+    if !matches!(tokio::time::timeout(TIMEOUT, released).await, Ok(true)) {
+        tracing::warn!("cannot notify the cluster that this agent stops: guests with failover end with their lease");
+    } else if let Err(error) = guard::dismiss(state_dir).await {
+        tracing::error!(%error, "cannot terminate the guard process, which kills the guests that others could take over");
     }
 }
 
@@ -72,7 +77,8 @@ async fn release(cluster: &dyn Cluster) -> bool {
         let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
         let released = join_all(owners.map(release)).await;
         if released.is_empty() {
-            return true;
+            // Others take over from a fenced member whatever it says, so its guard has to stay.
+            return !view.is_fenced(me);
         }
         // One that is refused has another owner by now, for example.
         let is_unknown = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));

@@ -18,6 +18,8 @@ pub struct Attempts {
     tried: BTreeMap<InstanceId, Tried>,
     /// Instances that nobody could take over, since when that is so, and when the leader has last looked.
     stranded: Option<(BTreeSet<InstanceId>, Instant, Instant)>,
+    /// Members that were fenced at the last look.
+    fenced: BTreeSet<NodeId>,
 }
 
 /// The outcome for an instance that members were instructed to take over.
@@ -31,6 +33,14 @@ pub(super) struct Tried {
 }
 
 impl Attempts {
+    /// Ends the rest when a member is fenced: older copies may be used then, and an operator waits for the outcome.
+    pub(super) fn follow_fences(&mut self, fenced: BTreeSet<NodeId>) {
+        if fenced != self.fenced {
+            self.fenced = fenced;
+            self.stranded = None;
+        }
+    }
+
     /// Whether nobody could take over these instances a moment ago. A look takes an answer of each member with copies, so
     /// the next one is later each time.
     pub(super) fn rest(&self, lost: &BTreeSet<InstanceId>, now: Instant) -> bool {

@@ -21,8 +21,8 @@ pub(super) fn cause(instance: &Instance) -> Cause {
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
-/// Finds the instances that are not taken over from offline members because those do not guard them: there was no copy,
-/// or the host was shut down cleanly.
+/// Finds the instances that are not taken over from offline members because those do not guard them: there was no usable
+/// copy, or the agent was stopped cleanly.
 pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
     let reported = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
     let offline = view.members.values().filter(|member| member.health != Health::Online);

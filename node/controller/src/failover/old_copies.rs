@@ -1,0 +1,60 @@
+//! Copies that are too old to be started without an operator: the owner may come back with everything that they lack.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use basalt_model::instance::Instance;
+use basalt_model::{ClusterState, InstanceId, NodeId};
+
+/// Removes the copies of a lost instance that were already too old when its owner fell silent, `silence` ago. Returns the
+/// reason if no copy is left because of that.
+pub(super) fn remove(
+    view: &ClusterState,
+    instance: &Instance,
+    silence: Duration,
+    copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+) -> Option<String> {
+    if view.is_off(instance) {
+        return None;
+    }
+    let limit = view.max_copy_age(instance);
+    let kept = copies.get_mut(&instance.id)?;
+    let had_copy = !kept.is_empty();
+    kept.retain(|(_, age)| Duration::from_secs(*age).saturating_sub(silence) <= limit);
+    let (owner, _) = instance.placement.owner()?;
+    let member = &view.members.get(&owner)?.name;
+    (had_copy && kept.is_empty()).then(|| {
+        format!(
+            "Its member is lost, and its newest standby copy lacks more than {} s of writes. Bring {member} back online, \
+             or accept the loss with `basalt cluster fence {member}`",
+            limit.as_secs()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::Placement;
+    use basalt_model::{Epoch, Timestamp, testing};
+
+    use super::*;
+
+    #[test]
+    fn an_old_copy_waits_for_the_fence() {
+        let mut state = ClusterState::default();
+        state.members.insert(NodeId(1), testing::member(NodeId(1), "node1"));
+        let mut web = testing::instance("web");
+        web.spec.config = testing::map(&[("replication.interval", "10s")]);
+        web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        let usable = |state: &ClusterState, ages: &[u64]| {
+            let mut copies = BTreeMap::from([(web.id, ages.iter().map(|age| (NodeId(2), *age)).collect())]);
+            let reason = remove(state, &web, Duration::from_secs(600), &mut copies);
+            (copies[&web.id].len(), reason.is_some_and(|reason| reason.contains("`basalt cluster fence node1`")))
+        };
+        assert_eq!(usable(&state, &[690, 691]), (1, false), "nothing was written during the silence");
+        assert_eq!(usable(&state, &[691]), (0, true));
+        assert_eq!(usable(&state, &[]), (0, false));
+        state.failover.fenced.insert(NodeId(1), Timestamp(1));
+        assert_eq!(usable(&state, &[9000]), (1, false));
+    }
+}
