@@ -91,6 +91,17 @@ async fn others_take_over_from_a_fenced_member() {
 }
 
 #[tokio::test]
+async fn the_plan_promises_no_takeover_without_a_majority() {
+    let world = World::of(2).await;
+    world.create_on("web", true, "?target=node2").await;
+    let id = find(&world, "web").id;
+    world.propose(Command::Instance(InstanceCommand::SetStandbys { id, nodes: [NodeId(1)].into() })).await;
+    world.telemetry.4.lock().unwrap().insert(id, vec![(NodeId(1), 5)]);
+    let (to, _, why) = reported(&ask(&world, "plan").await.ok(), "web");
+    assert!(to.is_empty() && why.contains("no majority"), "{to}: {why}");
+}
+
+#[tokio::test]
 async fn a_removal_by_force_waits_for_the_fence_if_there_are_copies() {
     let world = World::of(3).await;
     copied(&world, "web", true).await;

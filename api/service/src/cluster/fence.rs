@@ -4,10 +4,10 @@
 //! The leader chooses the targets (see `basalt_model::failover`). The operation here only watches: if its member dies,
 //! the others still take over.
 
-use basalt_model::command::FailoverCommand;
+use basalt_model::command::{FailoverCommand, MemberCommand};
 use basalt_model::instance::Instance;
 use basalt_model::member::{Health, Member};
-use basalt_model::{Command, StateView};
+use basalt_model::{ClusterState, Command, InstanceId, NodeId, StateView};
 use basalt_port::clock;
 use basalt_types::migration::{Guest, Plan};
 use serde_json::{Map, json};
@@ -52,12 +52,47 @@ pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
     let mut copies = call.ports.telemetry.standby_copies().await;
     let lost: Vec<&Instance> = call.view.living_on(member.id).collect();
     copies.extend(basalt_scheduler::shared_copies(&call.view, &lost));
-    let successors = basalt_scheduler::successors(&call.view, &call.loads(), &lost, &copies);
-    let fate = |(id, successor): (_, Result<_, String>)| match successor {
-        Ok(to) => Fate { id, to: Some(to), why: None },
-        Err(why) => Fate { id, to: None, why: Some(why) },
-    };
-    outcome::shown(plans(&call.view, &member, successors.into_iter().map(fate)))
+    let mut fenced = fenced_state(&call, &member);
+    let mut fates = Vec::new();
+    for (id, successor) in basalt_scheduler::successors(&call.view, &call.loads(), &lost, &copies) {
+        let outcome = match &mut fenced {
+            Ok(state) => successor.and_then(|to| take_over(state, id, to)),
+            Err(why) => Err(why.clone()),
+        };
+        fates.push(match outcome {
+            Ok(to) => Fate { id, to: Some(to), why: None },
+            Err(why) => Fate { id, to: None, why: Some(why) },
+        });
+    }
+    outcome::shown(plans(&call.view, &member, fates))
+}
+
+/// Returns the state after the member was turned off and fenced, or why the cluster could not get there.
+fn fenced_state(call: &Call, member: &Member) -> Result<ClusterState, String> {
+    let voters = call.tasks.cluster.standing().voters;
+    let remaining = voters.iter().filter(|voter| **voter != member.id && call.view.online(**voter)).count();
+    if voters.contains(&member.id) && remaining * 2 <= voters.len() {
+        return Err(format!(
+            "without member {}, no majority of the voters is left to decide on a takeover: evacuate it instead, or first \
+             add members until three are online",
+            member.name
+        ));
+    }
+    let at = clock::now();
+    let offline = Command::Member(MemberCommand::SetHealth { id: member.id, health: Health::Offline { since: at } });
+    let fence = Command::Failover(FailoverCommand::Fence { node: member.id, at });
+    let mut state = ClusterState::clone(&call.view);
+    state.apply(&offline).and_then(|()| state.apply(&fence)).map_err(|refusal| refusal.to_string())?;
+    Ok(state)
+}
+
+/// Applies the command that the leader would propose, so that the plan promises nothing that would be refused.
+fn take_over(state: &mut ClusterState, id: InstanceId, to: NodeId) -> Result<NodeId, String> {
+    let owner = state.instances.get(&id).and_then(|instance| instance.placement.owner());
+    let (_, epoch) = owner.ok_or("it is not on a member yet")?;
+    let command = FailoverCommand::TakeOver { id, epoch, to, round: state.failover.round };
+    state.apply(&Command::Failover(command)).map_err(|refusal| refusal.to_string())?;
+    Ok(to)
 }
 
 fn plans(view: &StateView, member: &Member, fates: impl IntoIterator<Item = Fate>) -> Vec<Plan> {
