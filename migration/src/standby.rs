@@ -19,6 +19,7 @@
 //! was lost with its member is kept.
 
 mod capture;
+mod contact;
 mod fetch;
 mod original;
 mod rewind;

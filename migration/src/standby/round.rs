@@ -10,19 +10,31 @@ use basalt_model::{ClusterState, InstanceId};
 use basalt_step::StepError;
 use basalt_transfer::volume::standby::RoundRequest;
 
+use super::contact::Contact;
 use super::original::Original;
 use super::reachable;
 use super::update::Update;
 use crate::context::Context;
 
-/// Brings the copies of an instance and its group up to date.
-pub(super) async fn run(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+/// Brings the copies of an instance and its group up to date. A first copy takes too long to start over after an outage.
+pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
     let (group, originals) = reachable(&view, ctx.me, id).ok_or(StepError::Overtaken)?;
+    let transfer = async {
+        let fetched = tokio::select! {
+            biased;
+            fetched = fetch(ctx, &view, &group, &originals) => fetched,
+            () = contact.watch(ctx, !is_first) => return Err(StepError::Overtaken),
+        };
+        if fetched.is_err() && contact.wait_out_outage(ctx).await {
+            return Err(StepError::Overtaken);
+        }
+        fetched
+    };
     let updates = tokio::select! {
         biased;
         () = over(ctx, id, &originals) => return Err(StepError::Overtaken),
-        fetched = fetch(ctx, &view, &group, &originals) => fetched?,
+        fetched = transfer => fetched?,
     };
     // Not cancelled, and under the locks: all volumes of a takeover must see the same record, also across a restart.
     let roots = updates.iter().filter(|update| update.original.name.is_none());

@@ -1,18 +1,17 @@
 //! Decides which copies are due. Each is made by one round at a time, a few on the whole member, and rests at least as long
-//! as it took. First copies take long, and leave a place to the others.
+//! as it took. First copies take long, and leave a place to the others. A round that waits for its owner takes no place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_model::instance::Instance;
-use basalt_model::keys::instance::REPLICATION_INTERVAL;
-use basalt_model::{ClusterState, InstanceId};
+use basalt_model::{ClusterState, InstanceId, NodeId};
 use basalt_pools::standby_copies::Moment;
 use basalt_step::StepError;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::contact::Contact;
 use super::{reachable, round};
 use crate::context::{Agent, Context};
 
@@ -26,9 +25,6 @@ const RETRY: Duration = Duration::from_secs(10);
 const FULL: Duration = Duration::from_secs(600);
 /// Another attempt comes as soon as one part in so many of the pool has become free.
 const SHARE: u64 = 100;
-/// A copy is late after so many intervals, and this time.
-const INTERVALS: u32 = 3;
-const GRACE: Duration = Duration::from_secs(60);
 
 /// Keeps this member's copies up to date, until shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
@@ -44,13 +40,21 @@ pub async fn run(agent: Arc<dyn Agent>) {
             _ = tick.tick() => {
                 let view = ctx.cluster.view();
                 keeper.follow(ctx, &view);
-                for id in keeper.due(ctx, &view) {
-                    rounds.push(async move { (id, round::run(ctx, id).await) });
+                for Begun { id, contact, is_first } in keeper.due(ctx, &view) {
+                    rounds.push(async move { (id, round::run(ctx, id, &contact, is_first).await) });
                 }
                 keeper.notify(ctx, &view);
             }
         }
     }
+}
+
+/// A round that has got a place.
+#[derive(Debug)]
+struct Begun {
+    id: InstanceId,
+    contact: Arc<Contact>,
+    is_first: bool,
 }
 
 /// One copy, since this program knows that it has to keep it.
@@ -60,6 +64,8 @@ struct Kept {
     /// Start of the last round; `None` if the next one is due.
     begun: Option<Instant>,
     runs: bool,
+    /// Contact with the owner during the round that runs.
+    contact: Option<Arc<Contact>>,
     /// Whether there is a complete one.
     is_there: bool,
     /// Free bytes in its pool before that round.
@@ -72,7 +78,7 @@ struct Kept {
 
 impl Kept {
     fn new(since: Instant, begun: Option<Instant>) -> Self {
-        Kept { since, begun, runs: false, is_there: false, free: 0, rest: Duration::ZERO, failed: None }
+        Kept { since, begun, runs: false, contact: None, is_there: false, free: 0, rest: Duration::ZERO, failed: None }
     }
 
     /// Takes over whether there is a copy. One that has gone, as after a move to another pool or a rebuild, is made again at
@@ -82,6 +88,11 @@ impl Kept {
         if !is_there && !self.runs && self.failed.is_none() {
             self.begun = None;
         }
+    }
+
+    /// Returns the owner for which the round waits.
+    fn waits_for(&self) -> Option<NodeId> {
+        self.contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
     }
 
     fn is_due(&self, now: Instant, interval: Duration) -> bool {
@@ -100,7 +111,9 @@ impl Kept {
 
     fn end(&mut self, now: Instant, done: Result<(), StepError>) {
         let took = self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun));
-        (self.runs, self.rest) = (false, took * 2);
+        let waited = self.contact.take().map_or(Duration::ZERO, |contact| contact.waited());
+        self.runs = false;
+        self.rest = took + took.saturating_sub(waited);
         match done {
             Ok(()) => self.failed = None,
             Err(StepError::Overtaken) => self.begun = None,
@@ -135,7 +148,7 @@ impl Keeper {
     }
 
     /// Returns the copies to bring up to date now. Those that wait for the longest time come first.
-    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<InstanceId> {
+    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<Begun> {
         let (now, pools) = (Instant::now(), ctx.pools.space());
         let space = |id: InstanceId| {
             let pool = view.pool_of(id.into());
@@ -143,26 +156,35 @@ impl Keeper {
         };
         let is_due = |(id, copy): (&InstanceId, &Kept)| {
             let (group, _) = reachable(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
-            let interval = group.instances.iter().map(|instance| interval(view, instance)).min()?;
+            let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
             let is_due = copy.is_due(now, interval) || copy.has_more_space(|| space(*id));
-            is_due.then_some((copy.begun, *id))
+            let (owner, _) = group.first().placement.owner()?;
+            is_due.then_some((copy.begun, *id, owner))
         };
         let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
         due.sort_unstable();
-        due.into_iter().map(|(_, id)| id).filter(|id| self.begin(*id, now, || space(*id).0)).collect()
+        due.into_iter().filter_map(|(_, id, owner)| self.begin(id, owner, now, || space(id).0)).collect()
     }
 
     /// Begins a round if there is a place for it.
-    fn begin(&mut self, id: InstanceId, now: Instant, free: impl FnOnce() -> u64) -> bool {
-        let running = |counts: fn(&Kept) -> bool| self.0.values().filter(|copy| copy.runs && counts(copy)).count();
-        let (all, first) = (running(|_| true), running(|copy| !copy.is_there));
-        match self.0.get_mut(&id) {
-            Some(copy) if all < AT_ONCE && (copy.is_there || first + 1 < AT_ONCE) => {
-                (copy.runs, copy.begun, copy.free) = (true, Some(now), free());
-                true
-            }
-            Some(_) | None => false,
+    fn begin(&mut self, id: InstanceId, owner: NodeId, now: Instant, free: impl FnOnce() -> u64) -> Option<Begun> {
+        // They would all wait, and then run at once.
+        if self.0.values().any(|copy| copy.waits_for() == Some(owner)) {
+            return None;
         }
+        let running = || self.0.values().filter(|copy| copy.runs && copy.waits_for().is_none());
+        let all = running().count();
+        let first = running().filter(|copy| !copy.is_there).count();
+        let copy = self.0.get_mut(&id)?;
+        if all >= AT_ONCE || !copy.is_there && first + 1 >= AT_ONCE {
+            return None;
+        }
+        let contact = Arc::new(Contact::new(owner));
+        copy.runs = true;
+        copy.contact = Some(contact.clone());
+        copy.begun = Some(now);
+        copy.free = free();
+        Some(Begun { id, contact, is_first: !copy.is_there })
     }
 
     fn end(&mut self, id: InstanceId, done: Result<(), StepError>) {
@@ -180,7 +202,7 @@ impl Keeper {
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };
-            let limit = interval(view, instance) * INTERVALS + GRACE;
+            let limit = view.max_copy_age(instance);
             let (age, what) = match ages.get(id) {
                 Some(age) => (*age, format!("The copy on this member is older than {} s", limit.as_secs())),
                 None => (copy.since.elapsed(), "There is no copy on this member yet".to_owned()),
@@ -193,17 +215,13 @@ impl Keeper {
             let why = match &first.failed {
                 Some(why) => why.to_string(),
                 None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing a disk".into(),
+                None if first.waits_for().is_some() => "its member or the leader cannot be reached".into(),
                 None => "copying takes that long, or its latest snapshot is that old".into(),
             };
             late.insert(*id, format!("{what}: {why}"));
         }
         ctx.pools.copies.report_late(late);
     }
-}
-
-fn interval(view: &ClusterState, instance: &Instance) -> Duration {
-    let text = view.config_value(&instance.project, &instance.spec, REPLICATION_INTERVAL.name());
-    Duration::from_secs(REPLICATION_INTERVAL.read(text))
 }
 
 #[cfg(test)]
@@ -259,7 +277,27 @@ mod tests {
         for id in &ids[3..] {
             keeper.0.get_mut(id).unwrap().look(true);
         }
-        assert_eq!(ids.map(|id| keeper.begin(id, now, || 0)), [true, true, false, true, false]);
+        assert_eq!(ids.map(|id| keeper.begin(id, NodeId(1), now, || 0).is_some()), [true, true, false, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_that_waits_for_its_owner_takes_no_place_and_no_rest() {
+        let now = Instant::now();
+        let ids = [1, 2, 3, 4].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
+        let mut keeper = Keeper(ids.map(|id| (id, Kept { is_there: true, ..Kept::new(now, None) })).into());
+        let [cut_off, healthy] = [1, 2].map(NodeId);
+        let rounds: Vec<Begun> =
+            ids[..AT_ONCE].iter().map(|id| keeper.begin(*id, cut_off, now, || 0).unwrap()).collect();
+        assert!(keeper.begin(ids[3], healthy, now, || 0).is_none());
+        rounds[0].contact.record(false, tokio::time::Instant::now());
+        assert!(keeper.begin(ids[3], cut_off, now, || 0).is_none());
+        assert!(keeper.begin(ids[3], healthy, now, || 0).is_some());
+
+        tokio::time::advance(MINUTE).await;
+        rounds[0].contact.record(true, tokio::time::Instant::now());
+        let copy = keeper.0.get_mut(&ids[0]).unwrap();
+        copy.end(now + MINUTE + TICK, Ok(()));
+        assert!(copy.is_due(now + MINUTE + TICK * 2, TICK * 5));
     }
 
     #[test]

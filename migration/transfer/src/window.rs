@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -182,6 +183,23 @@ impl Window {
     pub(crate) fn position(&self) -> u64 {
         let state = self.lock();
         state.first + state.received
+    }
+
+    /// Waits until the other end has owed a confirmation or an answer for `limit`, without any progress.
+    pub(crate) async fn until_stalled(&self, limit: Duration) {
+        loop {
+            let position = self.position();
+            let waited = self.waits_for_other_end();
+            tokio::time::sleep(limit).await;
+            if waited && self.waits_for_other_end() && self.position() == position {
+                return;
+            }
+        }
+    }
+
+    fn waits_for_other_end(&self) -> bool {
+        let state = self.lock();
+        !state.kept.is_empty() || state.reader.is_some()
     }
 
     /// Whether the other end has used everything that it will ever get.
