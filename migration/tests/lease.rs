@@ -4,10 +4,20 @@
 mod cluster;
 mod member;
 
-use cluster::Cluster;
+use cluster::{Cluster, Fault};
 
 /// Number of simulated clusters. The seed of each is its number.
 const RUNS: u64 = 500;
+
+#[test]
+fn one_fault_stops_no_guest_on_a_healthy_member() {
+    for fault in [Fault::CutOff, Fault::AgentStopped, Fault::AgentRestarted, Fault::DiskHangs, Fault::PowerCut] {
+        for seed in 0..20 {
+            let run = Cluster::with_one_fault(seed, fault).run();
+            assert_eq!((run.stops, run.takeovers), (0, 0), "{fault:?} in run {seed}");
+        }
+    }
+}
 
 #[test]
 fn a_guest_never_runs_at_two_owners() {

@@ -17,6 +17,7 @@
 //! it, so any number of testbeds can run beside each other and a demo. **Clean-up** needs only the slot's record (see
 //! [`sweep`]): the same code runs when a testbed is dropped and after its process was killed.
 
+mod disk;
 mod fabric;
 mod holder;
 mod node;
@@ -31,6 +32,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+pub use disk::HangingDisk;
 pub use fabric::{Cut, Fabric};
 pub use node::Node;
 pub use ovn::{Central, Switch};

@@ -22,6 +22,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::lease::member::Member;
+pub(crate) use faults::Fault;
 
 /// Length of a run. Times are milliseconds since its beginning, unless they are of a member's clock.
 const END: u64 = 120_000;
@@ -31,6 +32,8 @@ const NEVER: u64 = u64::MAX;
 const DEATH: u64 = 200;
 /// How long a leader may be without a quorum before there is another one.
 const ELECTION: u64 = 600;
+/// How long a leader may be stalled before it gives up its lead.
+const STALL: u64 = 4000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
@@ -43,6 +46,7 @@ enum Event {
     Decide(usize, Decision),
     Elect,
     Fault,
+    OnlyFault(Fault),
 }
 
 impl Event {
@@ -50,7 +54,7 @@ impl Event {
     fn agent(self) -> Option<usize> {
         match self {
             Event::Work(at) | Event::Ask(at) | Event::Answer(at) | Event::Order(at) | Event::Lead(at) => Some(at),
-            Event::Guard(_) | Event::Decide(..) | Event::Elect | Event::Fault => None,
+            Event::Guard(_) | Event::Decide(..) | Event::Elect | Event::Fault | Event::OnlyFault(_) => None,
         }
     }
 }
@@ -93,6 +97,8 @@ pub(crate) struct Cluster {
     ran: usize,
     pub(crate) takeovers: u64,
     pub(crate) gap: u64,
+    /// How often the guest was ended.
+    pub(crate) stops: u64,
     trace: Vec<String>,
 }
 
@@ -115,7 +121,8 @@ impl Cluster {
         let (obeys, agenda) = (random.random_bool(0.5), BinaryHeap::new());
         let (log, leader, trace) = (vec![first], (1, 0), Vec::new());
         let (ran, takeovers, gap) = (0, 0, u64::MAX);
-        let mut cluster = Cluster { seed, random, agenda, members, log, leader, obeys, ran, takeovers, gap, trace };
+        let mut cluster =
+            Cluster { seed, random, agenda, members, log, leader, obeys, ran, takeovers, gap, stops: 0, trace };
         for at in 0..count {
             for event in [Event::Work(at), Event::Ask(at), Event::Order(at), Event::Lead(at), Event::Guard(at)] {
                 cluster.after(0, 0..=1000, event);
@@ -123,6 +130,16 @@ impl Cluster {
         }
         cluster.after(0, 0..=300, Event::Elect);
         cluster.after(0, 0..=10_000, Event::Fault);
+        cluster
+    }
+
+    /// A cluster with the default lease and one fault, of a member other than the guest's.
+    pub(crate) fn with_one_fault(seed: u64, fault: Fault) -> Self {
+        let mut cluster = Cluster::new(seed);
+        cluster.log[0].length = Duration::from_secs(20);
+        cluster.leader.1 = cluster.random.random_range(0..2);
+        cluster.agenda.retain(|Reverse((_, event))| *event != Event::Fault);
+        cluster.after(0, 25_000..=35_000, Event::OnlyFault(fault));
         cluster
     }
 
@@ -153,6 +170,7 @@ impl Cluster {
                 let member = &mut self.members[at];
                 let length = self.log[member.applied].length;
                 member.grants.follow(length, member.instant(now));
+                member.grants.note_running(member.instant(now));
                 member.asked = Some(member.uptime(now));
                 let longest = if self.random.random_bool(0.05) { 1900 } else { 100 };
                 self.after(now, 1..=longest, Event::Answer(at));
@@ -179,11 +197,14 @@ impl Cluster {
             }
             Event::Decide(at, decision) => self.decide(now, at, decision),
             Event::Elect => {
-                if now > self.members[self.leader.1].confirmed + ELECTION {
+                let leader = &self.members[self.leader.1];
+                let is_stalled = leader.disk_hangs.contains(&now) && now > leader.disk_hangs.start + STALL;
+                if is_stalled || now > leader.confirmed + ELECTION {
                     self.elect(now);
                 }
                 self.after(now, 100..=300, event);
             }
+            Event::OnlyFault(fault) => self.cause(now, 1, fault, now + 40_000),
             Event::Fault => {
                 self.fail(now);
                 self.after(now, 200..=5000, event);
@@ -207,7 +228,9 @@ impl Cluster {
     }
 
     fn has_quorum(&self, now: u64, at: usize) -> bool {
-        (0..self.members.len()).filter(|other| self.reaches(now, at, *other)).count() * 2 > self.members.len()
+        let member = &self.members[at];
+        let answering = self.members.iter().filter(|other| other.side == member.side && other.engine_runs(now));
+        member.engine_runs(now) && answering.count() * 2 > self.members.len()
     }
 
     /// Whether the member can add entries to the log now.
@@ -231,6 +254,7 @@ impl Cluster {
         let member = &mut self.members[at];
         if can_propose {
             (member.leader, member.applied) = (Some(leader), newest);
+            member.has_caught_up = true;
             if leader.1 != at {
                 member.grants.end();
             }
@@ -270,11 +294,13 @@ impl Cluster {
     fn look_after(&mut self, now: u64, at: usize) {
         let member = &self.members[at];
         let (is_owner, runs) = (self.log[member.applied].owner == at, member.ends > now);
+        let lacks_guard = self.log[member.applied].is_guarded && member.kill_at.is_none();
+        let may_start = member.has_caught_up && !lacks_guard;
         match member.lease.permission(member.uptime(now)) {
             Permission::Run(since) if version(member.applied) >= since => match (is_owner, runs) {
-                (true, false) => self.start(now, at),
+                (true, false) if may_start => self.start(now, at),
                 (false, true) => self.end(now, at),
-                (true, true) | (false, false) => {}
+                (true, _) | (false, false) => {}
             },
             Permission::Stop if self.obeys => self.end(now, at),
             Permission::Kill => self.end(now, at),
@@ -295,6 +321,7 @@ impl Cluster {
 
     fn end(&mut self, now: u64, at: usize) {
         if self.members[at].ends == NEVER {
+            self.stops += 1;
             self.members[at].ends = now + self.random.random_range(0..=DEATH);
             self.note(now, &format!("member {at} ends its guest"));
         }

@@ -1,5 +1,6 @@
 //! A member: its clock, its agent, its guard and its guest.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use basalt_migration::lease::rules::{Grants, Lease};
@@ -16,9 +17,13 @@ pub(crate) struct Member {
     /// When the agent and the guard resume.
     pub(crate) agent_back: u64,
     pub(crate) guard_back: u64,
+    /// While its disk hangs, the agent does nothing, but its consensus engine sends and answers heartbeats.
+    pub(crate) disk_hangs: Range<u64>,
     /// The agent: how much of the log it has applied, and the leader that it knows, with its term.
     pub(crate) applied: usize,
     pub(crate) leader: Option<(u64, usize)>,
+    /// Whether it has reached a leader since its start. It starts no guest before.
+    pub(crate) has_caught_up: bool,
     /// When it has asked for a lease.
     pub(crate) asked: Option<Duration>,
     pub(crate) lease: Lease,
@@ -43,8 +48,10 @@ impl Member {
             side: false,
             agent_back: 0,
             guard_back: 0,
+            disk_hangs: 0..0,
             applied: 0,
             leader: None,
+            has_caught_up: false,
             asked: None,
             lease: Lease::default(),
             grants: Grants::new(zero),
@@ -55,6 +62,10 @@ impl Member {
             kill_at: None,
             ends: 0,
         }
+    }
+
+    pub(crate) fn engine_runs(&self, now: u64) -> bool {
+        self.agent_back <= now || self.disk_hangs.contains(&now)
     }
 
     fn micros(&self, now: u64) -> u64 {
@@ -73,6 +84,7 @@ impl Member {
     /// The agent exits and a new one starts. The guard continues with its last order.
     pub(crate) fn restart(&mut self, back: u64) {
         self.agent_back = back;
+        self.has_caught_up = false;
         (self.leader, self.asked, self.lease) = (None, None, Lease::default());
         self.grants = Grants::new(self.instant(back));
         (self.round, self.has_begun, self.decides) = ((0, 0), false, None);

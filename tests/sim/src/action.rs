@@ -7,7 +7,7 @@ use super::{agent, client, consensus, controller, fault};
 
 type Action = fn(&mut World) -> Result<(), String>;
 
-const ACTIONS: [(u32, Action); 21] = [
+const ACTIONS: [(u32, Action); 23] = [
     (400, agent::random),
     (240, consensus::apply_some),
     (240, consensus::deliver),
@@ -26,7 +26,9 @@ const ACTIONS: [(u32, Action); 21] = [
     (8, fault::wrong_epoch),
     (6, fault::partition),
     (5, fault::leftover_guest),
-    (4, fault::reboot),
+    (3, fault::reboot),
+    (2, fault::power_cut),
+    (3, fault::hang_disk),
     (3, client::join),
     (1, fault::lose_host),
 ];

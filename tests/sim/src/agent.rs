@@ -32,8 +32,8 @@ pub(super) struct Task {
 
 /// Some agent does one thing.
 pub(super) fn random(world: &mut World) -> Result<(), String> {
-    let up = world.up();
-    match world.pick(&up) {
+    let working = world.working();
+    match world.pick(&working) {
         Some(node) => act(world, node),
         None => Ok(()),
     }

@@ -37,7 +37,7 @@ pub(super) fn apply_all(world: &mut World, id: NodeId) -> Result<(), String> {
 pub(super) fn apply_some(world: &mut World) -> Result<(), String> {
     let end = world.log.entries.len();
     let behind = |id: &NodeId| world.nodes[id].replica.applied < end && world.connected(*id);
-    let behind: Vec<NodeId> = world.up().into_iter().filter(behind).collect();
+    let behind: Vec<NodeId> = world.working().into_iter().filter(behind).collect();
     let Some(id) = world.pick(&behind) else { return Ok(()) };
     let leader = world.log.leader;
     world.node(id).known_leader = leader;
@@ -147,7 +147,7 @@ pub(super) fn elect(world: &mut World) -> Result<(), String> {
     if current.is_some() && !world.chance(30) {
         return Ok(());
     }
-    let candidates: Vec<NodeId> = world.up().into_iter().filter(|id| world.quorum(*id)).collect();
+    let candidates: Vec<NodeId> = world.working().into_iter().filter(|id| world.quorum(*id)).collect();
     world.log.leader = world.pick(&candidates).or(current);
     if let Some(leader) = world.log.leader {
         // A new leader first applies everything that was committed before it.

@@ -51,6 +51,32 @@ pub(super) fn reboot(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
+/// Some host loses its power, and with it the volumes that were not complete: only those are synced.
+pub(super) fn power_cut(world: &mut World) -> Result<(), String> {
+    let up = world.up();
+    if let Some(id) = world.pick(&up) {
+        world.note(|| format!("the host of {id} loses its power"));
+        world.count("power cuts");
+        world.kill(id, AgentState::Down);
+        let host = &mut world.node(id).host;
+        host.reboot();
+        host.volumes.retain(|_, volume| volume.complete);
+    }
+    Ok(())
+}
+
+/// The disk of some member hangs for a while.
+pub(super) fn hang_disk(world: &mut World) -> Result<(), String> {
+    let working = world.working();
+    if let Some(id) = world.pick(&working) {
+        let until = world.now + world.rng.random_range(10..100);
+        world.note(|| format!("the disk of {id} hangs until step {until}"));
+        world.count("hanging disks");
+        world.node(id).disk_hangs_until = until;
+    }
+    Ok(())
+}
+
 /// Some agent that is down starts.
 pub(super) fn restart_agent(world: &mut World) -> Result<(), String> {
     let down: Vec<NodeId> = world.nodes.values().filter(|n| n.state == AgentState::Down).map(|n| n.id).collect();

@@ -13,7 +13,8 @@
 //!
 //! **Faults.** Proposals get lost, or their response does, or they are committed long after their proposer has given
 //! up. Replicas lag, restart from a snapshot, or are cut off with a minority. Agents are killed between any two
-//! effects. Hosts reboot or are lost for good. Guests exit by themselves, steps fail, hosts have leftovers of earlier
+//! effects. Disks hang. Hosts reboot, lose their power and unsynced writes, or are lost for good.
+//! Guests exit by themselves, steps fail, hosts have leftovers of earlier
 //! placements, and reports and other commands arrive under a wrong epoch.
 //!
 //! **Oracle.** See `oracle`: it checks after every step, and once more when the faults have stopped and the cluster has

@@ -60,6 +60,8 @@ pub(super) struct Node {
     pub(super) known_leader: Option<NodeId>,
     /// How far its clock is ahead; changes when it restarts.
     pub(super) skew: u64,
+    /// Until this step its disk hangs: it counts for a quorum, but applies nothing and has no effect on its host.
+    pub(super) disk_hangs_until: u64,
 }
 
 impl Node {
@@ -74,6 +76,7 @@ impl Node {
             caught_up: false,
             known_leader: None,
             skew: 0,
+            disk_hangs_until: 0,
         }
     }
 

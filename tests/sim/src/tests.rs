@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::{Counts, run};
 
 /// Events that a run over many seeds must have counted often; otherwise the simulation no longer tests them.
-const EVENTS: [&str; 24] = [
+const EVENTS: [&str; 26] = [
     "committed",
     "requests",
     "starts",
@@ -15,6 +15,8 @@ const EVENTS: [&str; 24] = [
     "elections",
     "crashes",
     "reboots",
+    "power cuts",
+    "hanging disks",
     "partitions",
     "guests exited",
     "failed steps",

@@ -129,6 +129,11 @@ impl World {
         self.nodes.values().filter(|n| n.up()).map(|n| n.id).collect()
     }
 
+    /// Members whose agent runs, and whose disk does not hang.
+    pub(super) fn working(&self) -> Vec<NodeId> {
+        self.nodes.values().filter(|node| node.up() && node.disk_hangs_until <= self.now).map(|node| node.id).collect()
+    }
+
     /// Whether two agents run and reach each other.
     pub(super) fn reach(&self, one: NodeId, other: NodeId) -> bool {
         let partition = |id: NodeId| self.nodes.get(&id).filter(|n| n.up()).map(|n| n.partition);

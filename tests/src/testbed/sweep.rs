@@ -32,6 +32,7 @@ pub fn leftovers() -> Result<()> {
 /// # Errors
 /// If something cannot be removed.
 pub fn remove(record: &Record) -> Result<()> {
+    super::disk::thaw_all(&record.dir);
     let namespaces = namespaces(&record.prefix);
     let ids = instance_ids(&record.dir);
     cgroups(&record.dir).iter().for_each(|cgroup| thaw(cgroup));
