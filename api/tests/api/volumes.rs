@@ -89,7 +89,7 @@ async fn what_cannot_be_made_leaves_nothing_behind() {
         (json!({"name": "a/b"}), "name: "),
         (json!({"name": "a", "content_type": "tape"}), "content_type: "),
         (json!({"name": "a", "content_type": "iso"}), "content_type: "),
-        (json!({"name": "a", "content_type": "block", "config": {"size": "20"}}), "config.size: is only 20 bytes"),
+        (json!({"name": "a", "content_type": "block", "config": {"size": "20B"}}), "config.size: is only 20 bytes"),
         (json!({"name": "a", "source": {"type": "tape"}}), "source.type: "),
         (json!({"name": "a", "source": {"type": "copy"}}), "source.name: "),
         (json!({"name": "full", "source": {}}), "Failed creating storage volume: no space"),
@@ -421,14 +421,14 @@ async fn a_pool_reserves_only_what_it_has() {
     let client = world.client();
     client.post("/1.0/storage-pools", json!({"name": "tank", "driver": "zfs"})).await.ok();
     let volumes = "/1.0/storage-pools/tank/volumes/custom";
-    let made = client.post(volumes, json!({"name": "data", "config": {"size": "4150"}})).await;
+    let made = client.post(volumes, json!({"name": "data", "config": {"size": "4150B"}})).await;
     assert_eq!((made.code.as_u16(), made.header("warning")), (200, ""));
     let data = format!("{volumes}/data");
     // It takes 4096 bytes already, and 60 are free.
     client.patch(&data, json!({"config": {"zfs.reserve_space": "true"}})).await.ok();
-    let refused = client.patch(&data, json!({"config": {"size": "5000"}})).await.error(400);
+    let refused = client.patch(&data, json!({"config": {"size": "5000B"}})).await.error(400);
     assert!(refused.starts_with("config.zfs.reserve_space: needs 850 more bytes"), "{refused}");
-    client.patch(&data, json!({"config": {"size": "5000", "zfs.reserve_space": "false"}})).await.ok();
+    client.patch(&data, json!({"config": {"size": "5000B", "zfs.reserve_space": "false"}})).await.ok();
 }
 
 #[tokio::test]

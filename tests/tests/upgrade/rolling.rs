@@ -200,6 +200,8 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     wait::until_true("it has caught up", SOON, is_written).unwrap();
     bed.wait_online(3).unwrap();
     assert_eq!(guests(&bed).unwrap(), before, "a container was stopped or started");
+    // The census covers only the default project.
+    basalt(first, "delete customer --project tenant --force");
     census::agree(&bed, SOON).unwrap();
 }
 

@@ -15,12 +15,10 @@ use crate::error::Error;
 use crate::outcome::{self, Listed, Outcome, Shown};
 use crate::{etag, spec};
 
-const DEFAULT_DESCRIPTION: &str = "Default cluster group";
-
 fn everybody(call: &Call) -> Option<wire::Group> {
     call.view.means_everybody(EVERYBODY).then(|| wire::Group {
         name: EVERYBODY.into(),
-        description: DEFAULT_DESCRIPTION.to_owned(),
+        description: "Every member".to_owned(),
         members: call.view.members.values().map(|member| member.name.to_string()).collect(),
         config: Some(Map::new()),
     })
@@ -50,7 +48,7 @@ pub(super) fn find_to_update(call: &Call, name: &str) -> Result<Group, Error> {
         return Err(Error::Refused(format!("the group {EVERYBODY} cannot be changed yet: upgrade all members first")));
     }
     let name = GroupName::new(name).map_err(|error| Error::invalid("name", error))?;
-    Ok(Group { name, description: DEFAULT_DESCRIPTION.to_owned(), config: Map::new() })
+    Ok(Group { name, description: "Default cluster group".to_owned(), config: Map::new() })
 }
 
 /// Returns a stored group.
