@@ -84,7 +84,10 @@ fn the_firewall_leads_into_a_container_while_it_runs() {
     let error = format!("{:#}", add("other", 8001, "connect=tcp:10.77.6.21:80").unwrap_err());
     assert!(error.contains("devices.other.connect"), "{error}");
     let error = format!("{:#}", add("api", 8443, "connect=tcp:10.77.6.20:80").unwrap_err());
-    assert!(error.contains(&format!("device api: listen: tcp:{own}:8443")), "the agent listens there: {error}");
+    assert!(error.contains(&format!("tcp port 8443 of {own} is used by the API")), "{error}");
+    let dns = "config device add c1 dns proxy nat=true listen=tcp:10.77.6.1:53 connect=tcp:10.77.6.20:80";
+    let error = format!("{:#}", node.basalt(&dns.split(' ').collect::<Vec<_>>()).unwrap_err());
+    assert!(error.contains("device dns: listen: tcp:10.77.6.1:53"), "dnsmasq listens there: {error}");
 
     node.kill();
     wait::until_true("the proxy works without the agent", TIMEOUT, works).unwrap();
