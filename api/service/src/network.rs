@@ -202,7 +202,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         "" => NetworkKind::Bridge,
         word => word.parse().map_err(|why| Error::invalid("type", why))?,
     };
-    let ignored = classless(&body.config);
+    refuse_classless(&body.config)?;
     spec::check(&call.view, kind.keys(), &body.config)?;
     let id = NetworkKey { project: call.network_project()?, name };
     let location = url(&id);
@@ -232,14 +232,18 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let creation = async move { of.network_created(created, added.version, removal).await };
     let late = call.complete(pending(&id), creation).await?;
     call.happened_in("network-created", path(&id), &id.project);
-    outcome::warned(late.notify(outcome::created(&location)), warnings.into_iter().chain(ignored))
+    outcome::warned(late.notify(outcome::created(&location)), warnings)
 }
 
-/// Returns a warning if the reverse zone is a classless one (RFC 2317): no name of an address is in it.
-fn classless(config: &basalt_types::Map) -> Option<String> {
-    let zone = keys::bridge::DNS_ZONE_REVERSE_IPV4.text(config)?;
-    let is_classless = zone.strip_suffix(".in-addr.arpa")?.contains('-');
-    is_classless.then(|| format!("the classless zone {zone} gets no generated records: use the zone of the whole /24"))
+/// Refuses a classless reverse zone (RFC 2317): no name of an address is in it, so it would get no records.
+fn refuse_classless(config: &basalt_types::Map) -> Result<(), Error> {
+    let key = &keys::bridge::DNS_ZONE_REVERSE_IPV4;
+    let prefix = key.text(config).and_then(|zone| zone.strip_suffix(".in-addr.arpa"));
+    if prefix.is_some_and(|prefix| prefix.contains('-')) {
+        let why = "a classless zone would get no records: use the zone of the whole /24";
+        return Err(Error::invalid(format!("config.{key}"), why));
+    }
+    Ok(())
 }
 
 /// Adds the parent interface of an uplink if it was set member by member; it must be the same on all members.
@@ -287,7 +291,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
         return Err(Error::invalid("target", "a network has the same configuration on all members: omit the target"));
     }
     let new_values = spec::new_values(&config, &present.config);
-    let ignored = classless(&new_values);
+    refuse_classless(&new_values)?;
     let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
     let changed = concerned.then(|| present.id());
     let warnings = tunnel::incomplete(&config);
@@ -314,7 +318,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     };
     let moved = subnet::left_behind(call, present).into_iter().chain(span::renumbered(call, &leased));
     let moved = moved.chain(subnet::not_followed(call, present));
-    outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(moved).chain(ignored))
+    outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(moved))
 }
 
 pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::client::Answer;
 use crate::world::World;
 
 const POOLS: &str = "/1.0/storage-pools";
@@ -34,13 +33,9 @@ async fn each_step_of_a_creation_may_reach_another_member() {
 }
 
 #[tokio::test]
-async fn a_setting_that_does_not_take_effect_as_asked_has_a_warning() {
+async fn a_setting_that_does_not_take_effect_as_asked_is_refused() {
     let world = World::of(2).await;
     let client = world.client();
-    let warns = |answer: Answer, text: &str| {
-        answer.ok();
-        assert!(format!("{:?}", answer.headers).contains(text), "{text}: {answer:?}");
-    };
     for (driver, key, value) in
         [("dir", "size", "5GiB"), ("btrfs", "zfs.pool_name", "tank"), ("zfs", "btrfs.mount_options", "noatime")]
     {
@@ -51,7 +46,8 @@ async fn a_setting_that_does_not_take_effect_as_asked_has_a_warning() {
     let zone = "0-25.0.99.10.in-addr.arpa";
     client.post("/1.0/network-zones", json!({"name": zone})).await.ok();
     let change = json!({"config": {"dns.zone.reverse.ipv4": zone}});
-    warns(client.patch("/1.0/networks/basaltbr0", change).await, "gets no generated records");
+    let refusal = client.patch("/1.0/networks/basaltbr0", change).await.error(400);
+    assert!(refusal.contains("would get no records"), "{refusal}");
 }
 
 #[tokio::test]
