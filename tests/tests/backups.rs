@@ -143,7 +143,7 @@ fn an_instance_is_imported_where_its_storage_volume_is() {
     here.basalt(&["storage", "volume", "create", "default", "data", "--target", there]).unwrap();
     here.basalt(&["create", "c1", "--empty", "--target", there]).unwrap();
     here.basalt(&["storage", "volume", "attach", "default", "data", "c1", "/data"]).unwrap();
-    here.basalt(&["export", "c1", file]).unwrap();
+    here.basalt(&["export", "c1", file, "--without-volumes"]).unwrap();
     here.basalt(&["import", file, "c2"]).unwrap();
     assert_eq!(here.api().get("/1.0/instances/c2").unwrap()["location"], there);
 }

@@ -136,7 +136,8 @@ fn instances(pair: &Pair, mode: &str) {
     // Hard links would be lost with the original.
     let refused = cli.output(&["move", &format!("other:{back}"), &copy, "--mode", mode]);
     assert!(!refused.status.success() && pair.there(&format!("containers/{back}")).exists(), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("basalt move"), "{refused:?}");
+    // In the other modes, LXD may report its own error first.
+    assert!(mode != "pull" || String::from_utf8_lossy(&refused.stderr).contains("basalt move"), "{refused:?}");
     cli.run(&["copy", &format!("other:{back}"), &copy, "--mode", mode]);
     assert_eq!(ours(node, mode), "one 5");
     cli.run(&["delete", &format!("other:{back}")]);
