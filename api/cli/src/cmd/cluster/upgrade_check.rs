@@ -175,6 +175,19 @@ impl Inventory {
         }
     }
 
+    /// Whether an interface is on a managed bridge whose addresses may belong to machines outside the cluster.
+    fn needs_assigned_subnet(&self, device: &Map) -> bool {
+        let is_parent =
+            |network: &&Network| [value(device, "network"), value(device, "parent")].contains(&network.name.as_str());
+        let Some(network) = self.networks.iter().find(is_parent) else { return false };
+        let config = &network.config;
+        let has_subnet = !["", "none"].contains(&value(config, "ipv4.address"));
+        let has_dhcp = has_subnet && (value(config, "ipv4.dhcp").is_empty() || is_enabled(config, "ipv4.dhcp"));
+        let leads_outside = config.keys().any(|key| key == "bridge.external_interfaces" || key.starts_with("tunnel."));
+        let has_fixed_address = device.contains_key("ipv4.address") || device.contains_key("ipv6.address");
+        network.managed && network.kind == "bridge" && (!has_dhcp || leads_outside && has_fixed_address)
+    }
+
     fn check_instance(&self, full: &Full, changes: &mut Vec<Change>) {
         let instance = &full.instance;
         let object = format!("instance {} in project {}", instance.name, instance.project);
@@ -204,6 +217,30 @@ impl Inventory {
             add(
                 "copies get their own volumes and no writable host path; exports include the volumes",
                 "use copy --share-disks or export --without-volumes for the former behavior",
+            );
+        }
+        let is_container = instance.kind == "container";
+        let is_in_directory_pool =
+            |device: &Map| self.pools.iter().any(|pool| pool.driver == "dir" && pool.name == value(device, "pool"));
+        if is_container && devices.values().any(is_in_directory_pool) {
+            add(
+                "it is frozen briefly for each snapshot, backup, copy and standby transfer in its dir pool",
+                "if that matters, move it to a ZFS or Btrfs pool",
+            );
+        }
+        let is_device_disk =
+            |device: &Map| value(device, "type") == "disk" && value(device, "source").starts_with("/dev/");
+        if is_container && devices.values().any(is_device_disk) {
+            add(
+                "it does not start if the source of a disk is a block device",
+                "use type=unix-block, or mount it on the host",
+            );
+        }
+        let is_restricted = project.is_some_and(|project| is_enabled(&project.config, "restricted"));
+        if is_restricted && devices.values().any(|device| self.needs_assigned_subnet(device)) {
+            add(
+                "it loses its traffic unless its addresses are assigned to its project, because Basalt does not hand them out",
+                "before the upgrade: set restricted.networks.subnets on the project, and ipv4.address on the interface",
             );
         }
         if is_enabled(&instance.expanded_config, "replication.failover") {
