@@ -7,14 +7,13 @@ use basalt_types::Map;
 use crate::error::Error;
 
 /// Restrictions whose values all keep the project confined. Any other, including a future one, can only be tightened.
-const FREE: [&str; 13] = [
+const FREE: [&str; 12] = [
     project::RESTRICTED_BACKUPS.name(),
     project::RESTRICTED_BACKUPS_TARGETS.name(),
     project::RESTRICTED_CLUSTER_GROUPS.name(),
     project::RESTRICTED_CLUSTER_TARGET.name(),
     project::RESTRICTED_CONTAINERS_NESTING.name(),
     project::RESTRICTED_DEVICES_DISK_LIMIT.name(),
-    project::RESTRICTED_DEVICES_NIC_FILTERING.name(),
     project::RESTRICTED_DEVICES_NIC_LIMIT.name(),
     project::RESTRICTED_NETWORKS_SUBNETS.name(),
     project::RESTRICTED_NETWORKS_UPLINKS.name(),
@@ -24,7 +23,7 @@ const FREE: [&str; 13] = [
 ];
 
 /// Values of the other restrictions that open nothing.
-const CLOSED: [&str; 3] = ["block", "managed", "unprivileged"];
+const CLOSED: [&str; 5] = ["block", "mac", "managed", "required", "unprivileged"];
 
 /// Checks a change from the `present` configuration, which is empty for a new project.
 pub(super) fn check(wanted: &Map, present: &Map) -> Result<(), Error> {

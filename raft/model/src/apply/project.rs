@@ -9,7 +9,7 @@ use crate::command::ProjectCommand;
 use crate::device::Rates;
 use crate::identity::Grant;
 use crate::instance::{Config, Devices};
-use crate::level::{LEVEL_9, LEVEL_10};
+use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::network::{check, own, zone};
 use crate::profile::{self, Profile};
 use crate::project::Project;
@@ -66,6 +66,11 @@ impl Change for ProjectCommand {
         // differently.
         let is_new = |key: &String| keys::find(keys::project::TABLE, key).is_some_and(|entry| entry.since == LEVEL_10);
         match self {
+            ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
+                if config.contains_key(keys::project::RESTRICTED_NETWORKS_REACHABLE.name()) =>
+            {
+                LEVEL_11
+            }
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. }
                 if config.keys().any(is_new) =>
             {
@@ -244,6 +249,7 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
 /// happens to have the old name is a different one.
 fn regrant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     state.access.replace_project(name, to);
+    crate::restriction::confinement::replace_project(state, name, to);
     let moved = |projects: &BTreeSet<ProjectName>| {
         let kept = projects.iter().filter(|p| *p != name).cloned();
         projects.contains(name).then(|| kept.chain(to.cloned()).collect::<BTreeSet<_>>())

@@ -11,6 +11,7 @@ use crate::keys::project::{
     RESTRICTED_DEVICES_NIC_LIMIT,
 };
 use crate::keys::{disk, nic};
+use crate::level::LEVEL_11;
 use crate::limit::{DiskRate, parse_disk_rate, parse_rate};
 use crate::network::{Network, NetworkKind};
 use crate::pool::PoolKind;
@@ -27,15 +28,28 @@ const RULES: [(&str, Rule); 3] = [
     (RESTRICTED_DEVICES_NIC_FILTERING.name(), filter_nic),
 ];
 
-fn rules(project: &Project) -> impl Iterator<Item = (&'static str, Rule)> {
-    RULES.into_iter().filter(|(key, _)| project.config.contains_key(*key) && restricted(project))
+fn rules(state: &ClusterState, project: &Project) -> impl Iterator<Item = (&'static str, Rule)> {
+    let is_filtered = filtering(state, project) != "optional";
+    let applies = move |key: &str| {
+        project.config.contains_key(key) || (is_filtered && key == RESTRICTED_DEVICES_NIC_FILTERING.name())
+    };
+    RULES.into_iter().filter(move |(key, _)| applies(key) && restricted(project))
+}
+
+/// Returns the value of `restricted.devices.nic.filtering` that is in effect. Its default was `optional` before
+/// [`LEVEL_11`].
+pub(super) fn filtering(state: &ClusterState, project: &Project) -> &'static str {
+    if state.feature_level < LEVEL_11 && RESTRICTED_DEVICES_NIC_FILTERING.text(&project.config).is_none() {
+        return "optional";
+    }
+    RESTRICTED_DEVICES_NIC_FILTERING.of(&project.config)
 }
 
 impl ClusterState {
     /// Adds the limits and filters of a project to the devices of one of its instances.
     pub(crate) fn impose(&self, project: &ProjectName, devices: &mut Devices) {
         let Some(project) = self.projects.get(project) else { return };
-        for (_, rule) in rules(project) {
+        for (_, rule) in rules(self, project) {
             devices.values_mut().for_each(|properties| rule(self, project, properties));
         }
         if traffic::action(project) == Some("throttle") {
@@ -48,7 +62,7 @@ impl ClusterState {
 
 /// Refuses devices on which a limit or a filter cannot be enforced.
 pub(super) fn check(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
-    for (key, rule) in rules(project) {
+    for (key, rule) in rules(state, project) {
         for (name, mut properties) in state.configured_devices(&project.name, &instance.spec) {
             rule(state, project, &mut properties);
             let why = match device::parse(&properties) {
@@ -154,7 +168,7 @@ fn has_known_addresses(state: &ClusterState, project: &Project, properties: &Con
 }
 
 fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) {
-    let filtering = RESTRICTED_DEVICES_NIC_FILTERING.of(&project.config);
+    let filtering = filtering(state, project);
     let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
     let is_required = filtering == "required";
     // Projects get `mac` without asking for it, so it refuses no interface.

@@ -2,12 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::check::{ACTION, BOOL, DOMAIN, DOMAINS, NETWORK_NAME, RANGES4, SUBNET4, SUBNET6, TEXT, number};
+use super::check::{ACTION, BOOL, DOMAIN, DOMAINS, NETWORK_NAME, NETWORKS, RANGES4, SUBNET4, SUBNET6, TEXT, number};
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
 use crate::id::NetworkName;
+use crate::level::LEVEL_11;
 
 table! {
     "network_ovn", "Logical networks (OVN)", "Set with `basalt network set NETWORK`.";
@@ -41,6 +42,9 @@ table! {
         "Action for unmatched traffic to interfaces with ACLs.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
         "Whether it is logged.", live;
+    SECURITY_PROTECTED_SUBNETS: OptionalKey<Vec<IpNet>> = "security.protected_subnets", NETWORKS, "none",
+        "Public subnets that guests of restricted projects must not reach, on any network. On a network of another \
+         project than the default one, only the guests on that network.", live, since(LEVEL_11);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VOLATILE_NETWORK_IPV4_ADDRESS: OptionalKey<String> = "volatile.network.ipv4.address", TEXT, "",
         "The router's address on the uplink; read-only.", live;

@@ -4,10 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::check::{ADDRESSES, GATEWAY4, GATEWAY6, INTERFACE, NETWORKS4, NETWORKS6, RANGES4, RANGES6, TEXT, one_of};
+use super::check::{
+    ADDRESSES, GATEWAY4, GATEWAY6, INTERFACE, NETWORKS, NETWORKS4, NETWORKS6, RANGES4, RANGES6, TEXT, one_of,
+};
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
 use crate::id::NetworkName;
+use crate::level::LEVEL_11;
 
 table! {
     "network_physical", "Uplinks", "Networks of type physical; set with `basalt network set NETWORK`.";
@@ -29,5 +32,7 @@ table! {
         "Whether routers answer for the addresses behind them (l2proxy), or the next hop has routes to them.", live;
     PARENT: OptionalKey<NetworkName> = "parent", INTERFACE, "",
         "The interface or Open vSwitch bridge of every member that leads to this network.";
+    SECURITY_PROTECTED_SUBNETS: OptionalKey<Vec<IpNet>> = "security.protected_subnets", NETWORKS, "none",
+        "Public subnets that guests of restricted projects must not reach, on any network.", live, since(LEVEL_11);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }
