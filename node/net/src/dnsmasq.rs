@@ -12,6 +12,8 @@ pub(crate) mod lease;
 mod lines;
 mod process;
 mod release;
+pub(crate) mod reserved;
+pub(crate) mod resolvers;
 mod search;
 
 use std::{collections::BTreeSet, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
@@ -56,6 +58,7 @@ pub(crate) async fn ensure(
     if spec.ipv4.is_none() && spec.ipv6.is_none() {
         return stop(state, bridge).await;
     }
+    let spec = &reserved::apply(state, spec).await?;
     let hosts = Hosts::new(spec, &leases(state)?);
     state.write(HOSTS, &hosts.leases)?;
     state.write(NAMES, &hosts.names)?;

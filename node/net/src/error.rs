@@ -57,6 +57,12 @@ pub enum Error {
         /// How it failed.
         source: ExecError,
     },
+    /// The rules for the guests of restricted projects could not be loaded or listed.
+    #[error("cannot load the firewall rules; check that nftables is installed, and that the kernel supports it")]
+    Confinement {
+        /// How nft failed.
+        source: ExecError,
+    },
     /// The kernel refused a change or a listing.
     #[error("interface {name}: cannot {step}")]
     Netlink {

@@ -2,7 +2,8 @@
 //! or by loading a saved ruleset with an older version of the table.
 //!
 //! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute of a
-//! step is the name of its table. Our own transactions have a step for the table [`MARKER`].
+//! step is the name of its table. Our own transactions have a step for the table [`MARKER`], except those that only
+//! add elements to sets: deleting that table would double their time. So new elements do not count as a change.
 
 use std::io;
 
@@ -16,6 +17,7 @@ const HEAD: usize = 16;
 /// Where the name of a table begins: after `struct nfgenmsg`, and the head of the first attribute.
 const NAME: usize = HEAD + 4 + 4;
 const END: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
+const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
 
 /// A subscription to the changes of nftables in the network namespace of this process.
 pub struct TableChanges {
@@ -74,11 +76,12 @@ impl Transaction {
         while let Some(&[a, b, c, d, low, high]) = messages.first_chunk() {
             let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(HEAD);
             let name = messages.get(NAME..length).and_then(|rest| rest.split(|byte| *byte == 0).next());
-            if u16::from_ne_bytes([low, high]) == END {
+            let kind = u16::from_ne_bytes([low, high]);
+            if kind == END {
                 let ended = std::mem::take(self);
                 are_changed |= ended.changes_our_tables && !ended.is_ours;
             } else if let Some(name) = name {
-                self.changes_our_tables |= name.starts_with(b"basalt_");
+                self.changes_our_tables |= kind != NEW_ELEMENT && name.starts_with(b"basalt_");
                 self.is_ours |= name == MARKER.as_bytes();
             }
             messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
@@ -110,6 +113,7 @@ mod tests {
         assert!(are_changed(&[step(MARKER), end, step("basalt_lab"), step("basalt_lab"), end]));
         assert!(!are_changed(&[step("basalt_lab"), step(MARKER), end]));
         assert!(!are_changed(&[step("filter"), end]));
+        assert!(!are_changed(&[(NEW_ELEMENT, "basalt__tenants"), end]));
         assert!(!are_changed(&[step("basalt_lab")]));
     }
 }

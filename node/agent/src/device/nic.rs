@@ -19,6 +19,8 @@ use crate::volatile::Drawn;
 
 /// Prefix of our interface names on the host, followed by a digest of instance and device.
 pub(crate) const HOST_PREFIX: &str = "bst";
+/// The first bytes of the MAC addresses that members generate.
+pub(crate) const MAC_PREFIX: [u8; 3] = [0x00, 0x16, 0x3e];
 
 /// Returns the name of the host end of a device's veth pair: always the same for a device, and at most 15 characters.
 pub(crate) fn host_interface(id: InstanceId, device: &str) -> String {
@@ -136,10 +138,11 @@ fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -
 
 /// Draws a MAC address that no instance in the cluster has, with the prefix customary for LXC guests.
 fn fresh_mac(view: &StateView) -> Mac {
+    let [first, second, third] = MAC_PREFIX;
     let mut rng = rand::rng();
     loop {
         let [a, b, c]: [u8; 3] = rng.random();
-        let mac = Mac([0x00, 0x16, 0x3e, a, b, c]);
+        let mac = Mac([first, second, third, a, b, c]);
         if !view.instances.has_mac(mac) {
             return mac;
         }

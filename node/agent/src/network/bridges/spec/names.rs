@@ -15,17 +15,21 @@ use basalt_net::DnsName;
 pub(super) struct Names(BTreeSet<DnsName>);
 
 impl Names {
-    /// Returns the name for an interface of the instance below the bridge's domain, unless another interface has it:
-    /// `web`, or `web.PROJECT` outside the default project.
+    /// Returns the name for an interface of the instance, unless another interface has it.
     pub(super) fn take(&mut self, instance: &Instance) -> Option<DnsName> {
-        let name = if instance.project.is_default() {
-            instance.name.to_string()
-        } else {
-            format!("{}.{}", instance.name, instance.project)
-        };
-        let name = DnsName::new(name.to_lowercase()).ok()?;
+        let name = of_instance(instance)?;
         self.0.insert(name.clone()).then_some(name)
     }
+}
+
+/// Returns the name of an instance below the bridge's domain: `web`, or `web.PROJECT` outside the default project.
+pub(in crate::network::bridges) fn of_instance(instance: &Instance) -> Option<DnsName> {
+    let name = if instance.project.is_default() {
+        instance.name.to_string()
+    } else {
+        format!("{}.{}", instance.name, instance.project)
+    };
+    DnsName::new(name.to_lowercase()).ok()
 }
 
 /// Returns the domain of the instance's project, below that of the bridge.

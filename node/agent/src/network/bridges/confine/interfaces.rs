@@ -1,0 +1,199 @@
+//! The interfaces of an instance on managed bridges, with the addresses that are assigned to them.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use basalt_model::device::Nic;
+use basalt_model::instance::Instance;
+use basalt_model::keys::{bridge, nic, project};
+use basalt_model::network::subnet::{usable4, usable6};
+use basalt_model::network::{Network, NetworkKind, eui64, port, tunnel};
+use basalt_model::restriction::confinement;
+use basalt_model::{Mac, NetworkName, NodeId, ProjectName, StateView, Timestamp};
+use basalt_net::{DnsName, HwAddr, IfName};
+use ipnet::IpNet;
+
+use crate::device::nic::{MAC_PREFIX, host_interface};
+use crate::network::bridges::spec::{is_down, names};
+
+/// What confinement needs to know about an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Guest {
+    pub(super) project: ProjectName,
+    /// Below the domain of a bridge.
+    pub(super) name: Option<DnsName>,
+    pub(super) created_at: Timestamp,
+    /// Whether it is on this member, or moving to it.
+    pub(super) is_here: bool,
+    pub(super) is_down: bool,
+    /// The guest's `eth0` comes first.
+    pub(super) interfaces: Vec<Interface>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Interface {
+    pub(super) device: String,
+    pub(super) port: IfName,
+    pub(super) bridge: NetworkName,
+    pub(super) mac: Option<HwAddr>,
+    pub(super) ipv4: Ipv4,
+    pub(super) ipv6: Vec<IpAddr>,
+    pub(super) routes: Vec<IpNet>,
+    /// Why the guest may not start with this interface.
+    pub(super) refusal: Option<String>,
+}
+
+/// How an interface gets its IPv4 address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ipv4 {
+    None,
+    Known(Ipv4Addr),
+    /// Its member reserves one: this one, if it is free.
+    Reserved(Option<Ipv4Addr>),
+}
+
+/// Whether a bridge has machines whose addresses the cluster does not know.
+pub(super) fn has_other_machines(network: &Network) -> bool {
+    network.text(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::of(network).is_empty()
+}
+
+/// Whether the DHCP server of each member chooses the IPv4 addresses on a bridge.
+pub(super) fn leases_freely(network: &Network) -> bool {
+    !network.spans() && network.dhcp() && network.subnet4().is_some()
+}
+
+pub(super) fn guest(view: &StateView, instance: &Instance, me: NodeId) -> Guest {
+    let is_filtered = confinement::of(view, &instance.project).is_some_and(|confined| confined.filters_addresses);
+    let mut devices = view.parsed_devices(&instance.project, &instance.spec);
+    devices.sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
+    let mut interfaces = Vec::new();
+    for (device, parsed) in &devices {
+        if let Some(nic) = parsed.nic()
+            && let Some(network) = view.network_on(&instance.project, nic)
+            && network.kind == NetworkKind::Bridge
+        {
+            interfaces.extend(Attachment { view, instance, device, nic, network, is_filtered }.interface());
+        }
+    }
+    let owner = instance.placement.owner().map(|(node, _)| node);
+    let target = instance.placement.moving().and_then(|moving| moving.to);
+    Guest {
+        project: instance.project.clone(),
+        name: names::of_instance(instance),
+        created_at: instance.created_at,
+        is_here: owner == Some(me) || target == Some(me),
+        is_down: is_down(instance),
+        interfaces,
+    }
+}
+
+/// An interface on its bridge.
+struct Attachment<'a> {
+    view: &'a StateView,
+    instance: &'a Instance,
+    device: &'a str,
+    nic: &'a Nic,
+    network: &'a Network,
+    /// Whether it may use only the addresses that were assigned to it.
+    is_filtered: bool,
+}
+
+impl Attachment<'_> {
+    fn interface(&self) -> Option<Interface> {
+        let Attachment { instance, device, nic, network, .. } = *self;
+        let configured_mac = instance.spec.mac(device, nic.mac);
+        let mac = configured_mac.filter(|mac| self.may_use_mac(*mac));
+        let mut ipv6: Vec<IpAddr> = nic.ipv6.map(IpAddr::V6).filter(|ip| self.may_use(*ip)).into_iter().collect();
+        if !nic.filter.no_ipv6
+            && let Some(subnet) = network.subnet6()
+        {
+            ipv6.extend(mac.and_then(|mac| eui64(subnet, mac)).map(IpAddr::V6));
+        }
+        let ipv4 = self.ipv4();
+        let has_address = ipv4 != Ipv4::None || !ipv6.is_empty() || !nic.logical.routes.is_empty();
+        Some(Interface {
+            device: device.to_owned(),
+            port: IfName::new(host_interface(instance.id, device)).ok()?,
+            bridge: network.name.clone(),
+            mac: mac.map(|mac| HwAddr(mac.0)),
+            ipv4,
+            ipv6,
+            routes: nic.logical.routes.clone(),
+            refusal: self.refusal(configured_mac, has_address),
+        })
+    }
+
+    fn ipv4(&self) -> Ipv4 {
+        if self.nic.filter.no_ipv4 {
+            return Ipv4::None;
+        }
+        let key = (self.instance.id, self.device.to_owned());
+        let fixed = self.nic.ipv4.filter(|ip| self.fits(IpAddr::V4(*ip)));
+        let address = if self.network.assigns_ipv4() {
+            self.view.addresses.get(&key).and_then(|held| held.ipv4)
+        } else {
+            fixed.filter(|ip| self.may_use(IpAddr::V4(*ip)))
+        };
+        if self.is_filtered && leases_freely(self.network) && address == fixed {
+            return Ipv4::Reserved(address);
+        }
+        address.map_or(Ipv4::None, Ipv4::Known)
+    }
+
+    /// A new subnet of a bridge leaves fixed addresses behind.
+    fn fits(&self, address: IpAddr) -> bool {
+        match address {
+            IpAddr::V4(ip) => self.network.subnet4().is_none_or(|subnet| usable4(self.network, subnet, ip)),
+            IpAddr::V6(ip) => self.network.subnet6().is_none_or(|subnet| usable6(subnet, ip)),
+        }
+    }
+
+    /// A tenant chooses a fixed address only where the cluster knows which are in use.
+    fn may_use(&self, address: IpAddr) -> bool {
+        let network = self.network;
+        let is_managed = match address {
+            IpAddr::V4(_) => network.subnet4().is_some() && network.dhcp(),
+            IpAddr::V6(_) => network.subnet6().is_some(),
+        };
+        let is_choice = !self.is_filtered || (is_managed && !has_other_machines(network));
+        self.fits(address)
+            && (is_choice || confinement::is_assigned(self.view, &self.instance.project, network, address))
+    }
+
+    /// The cluster keeps the MAC addresses of its guests apart, but does not know those of routers and other machines.
+    fn may_use_mac(&self, mac: Mac) -> bool {
+        let is_uplink = self.network.text(bridge::IPV4_OVN_RANGES.name()).is_some();
+        let has_others = is_uplink || has_other_machines(self.network);
+        !self.is_filtered || !has_others || mac.0.starts_with(&MAC_PREFIX)
+    }
+
+    fn refusal(&self, mac: Option<Mac>, has_address: bool) -> Option<String> {
+        if !self.is_filtered {
+            return None;
+        }
+        let network = &self.network.name;
+        let project = &self.instance.project;
+        let key = project::RESTRICTED_NETWORKS_SUBNETS;
+        if let Some(mac) = mac.filter(|mac| !self.may_use_mac(*mac)) {
+            return Some(format!(
+                "another machine on network {network} may have the MAC address {mac}: unset {}, or use one that \
+                 begins with 00:16:3e",
+                nic::HWADDR
+            ));
+        }
+        if let Some(address) = self.nic.addresses().find(|ip| self.fits(*ip) && !self.may_use(*ip)) {
+            return Some(format!(
+                "{address} is not assigned to project {project}: ask an administrator to add {network}:{} to its {key}",
+                IpNet::from(address)
+            ));
+        }
+        // Without a MAC address, the IPv6 address is not known yet.
+        if has_address || mac.is_none() || self.nic.filter.no_ipv4 {
+            return None;
+        }
+        Some(format!(
+            "network {network} assigns no addresses: set {} to one that an administrator has added to {key} of project \
+             {project}",
+            nic::IPV4_ADDRESS
+        ))
+    }
+}

@@ -1,0 +1,159 @@
+//! The confinement policy of this host: a pure function of the state and of the guests that matter here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use basalt_model::keys::bridge;
+use basalt_model::network::balance::Transport;
+use basalt_model::network::{Network, router_mac};
+use basalt_model::restriction::confinement::{self, Confinement, Service};
+use basalt_model::{NetworkKey, NetworkName, NodeId, ProjectName, StateView};
+use basalt_net::confinement::{Bridge, Group, GroupId, Policy, Port, Sources};
+use basalt_net::{DnsName, HwAddr, IfName};
+
+use super::interfaces::{Guest, Interface, Ipv4, has_other_machines};
+use crate::network::bridges::defined_bridges;
+
+/// The IPv4 addresses that this member has reserved, by bridge.
+pub(super) type Reserved = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
+
+/// Returns the addresses of an interface that this member knows.
+pub(super) fn addresses(interface: &Interface, reserved: &Reserved) -> Vec<IpAddr> {
+    let ipv4 = match interface.ipv4 {
+        Ipv4::None => None,
+        Ipv4::Known(address) => Some(address),
+        Ipv4::Reserved(_) => interface.mac.and_then(|mac| reserved.get(&interface.bridge)?.get(&mac).copied()),
+    };
+    ipv4.map(IpAddr::V4).into_iter().chain(interface.ipv6.iter().copied()).collect()
+}
+
+pub(super) fn build(view: &StateView, me: NodeId, guests: &[&Guest], reserved: &Reserved) -> Policy {
+    let mut policy = of_cluster(view, me);
+    let mut by_project: BTreeMap<&ProjectName, Vec<&Guest>> = BTreeMap::new();
+    for guest in guests {
+        by_project.entry(&guest.project).or_default().push(*guest);
+    }
+    for (project, own) in &by_project {
+        let here = own.iter().filter(|guest| guest.is_here);
+        let Some(confined) = confinement::of(view, project) else {
+            policy.released.extend(here.flat_map(|guest| &guest.interfaces).map(|interface| interface.port.clone()));
+            continue;
+        };
+        let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
+        for guest in here {
+            for interface in &guest.interfaces {
+                let group = groups.entry(&interface.bridge).or_default();
+                group.ports.push(port(interface, &confined, reserved));
+                group.clients.extend(interface.mac);
+                group.is_active |= !guest.is_down;
+            }
+        }
+        let mut reachable: Vec<&Guest> =
+            confined.projects.iter().filter_map(|project| by_project.get(project)).flatten().copied().collect();
+        // If names differ only in case, the oldest instance has the name.
+        reachable.sort_by_key(|guest| guest.created_at);
+        for (bridge, mut group) in groups {
+            let Ok(name) = IfName::new(bridge.as_str()) else { continue };
+            group.subnets.clone_from(&confined.subnets);
+            add_reachable(&mut group, view, bridge, &reachable, reserved);
+            policy.groups.insert(GroupId { bridge: name, project: project.to_string() }, group);
+        }
+    }
+    add_routers(&mut policy, view);
+    policy
+}
+
+fn port(interface: &Interface, confined: &Confinement, reserved: &Reserved) -> Port {
+    let sources =
+        Sources { mac: interface.mac, addresses: addresses(interface, reserved), routes: interface.routes.clone() };
+    Port { name: interface.port.clone(), sources: confined.filters_addresses.then_some(sources) }
+}
+
+/// Lets a group on `bridge` reach and resolve these guests.
+fn add_reachable(group: &mut Group, view: &StateView, bridge: &NetworkName, guests: &[&Guest], reserved: &Reserved) {
+    let mut taken_names: BTreeSet<&DnsName> = BTreeSet::new();
+    for guest in guests {
+        for interface in &guest.interfaces {
+            let Some(network) = view.networks.get(&NetworkKey::in_default(interface.bridge.clone())) else { continue };
+            let is_neighbour = interface.bridge == *bridge;
+            if is_neighbour {
+                group.peers.extend(interface.mac);
+            }
+            group.subnets.extend(interface.routes.iter().copied());
+            // On another member's separate bridge, its address may mean another guest than here.
+            if !guest.is_here && !network.spans() {
+                continue;
+            }
+            let mut addresses = addresses(interface, reserved);
+            addresses.retain(|address| network.subnets().any(|subnet| subnet.contains(address)));
+            group.addresses.extend(addresses.iter().copied());
+            if is_neighbour
+                && bridge::DNS_MODE.of(&network.config) != "none"
+                && let Some(name) = &guest.name
+                && taken_names.insert(name)
+            {
+                group.names.extend(addresses.into_iter().map(|address| (name.clone(), address)));
+            }
+        }
+    }
+}
+
+/// Hides the names of an uplink's guests from the logical networks that confined guests may use.
+fn add_routers(policy: &mut Policy, view: &StateView) {
+    let behind_bridges = view.networks.values().filter_map(|network| {
+        let bridge = IfName::new(network.uplink()?.name.as_str()).ok()?;
+        policy.bridges.contains_key(&bridge).then_some((bridge, network))
+    });
+    let behind_bridges: Vec<(IfName, &Network)> = behind_bridges.collect();
+    if behind_bridges.is_empty() {
+        return;
+    }
+    let confined: Vec<&ProjectName> =
+        view.projects.keys().filter(|name| confinement::of(view, name).is_some()).collect();
+    for (bridge, network) in behind_bridges {
+        let is_used = if network.project.is_default() {
+            confined.iter().any(|project| view.may_use_network(project, network))
+        } else {
+            confinement::of(view, &network.project).is_some()
+        };
+        if is_used {
+            let group = policy.groups.entry(GroupId { bridge, project: String::new() }).or_default();
+            group.clients.insert(HwAddr(router_mac(view.cluster_id, network.number).0));
+            group.is_active = true;
+        }
+    }
+}
+
+/// Returns the policy without any guest.
+fn of_cluster(view: &StateView, me: NodeId) -> Policy {
+    let mut services = confinement::services(view);
+    let routers = confinement::router_listeners(view);
+    services.retain(|service| !routers.contains(&service.address));
+    for address in routers {
+        let all_ports = |transport| Service { address, transport, first_port: 0, last_port: u16::MAX };
+        services.extend([Transport::Tcp, Transport::Udp].map(all_ports));
+    }
+    let web = view.members.get(&me).and_then(confinement::web_address);
+    let bridges = defined_bridges(view)
+        .filter_map(|network| Some((IfName::new(network.name.as_str()).ok()?, of_bridge(network))));
+    Policy {
+        bridges: bridges.collect(),
+        protected: confinement::protected_subnets(view),
+        cluster_endpoints: confinement::cluster_endpoints(view),
+        services,
+        web_port: web.filter(|address| address.ip().is_unspecified()).map(|address| address.port()),
+        ..Policy::default()
+    }
+}
+
+fn of_bridge(network: &Network) -> Bridge {
+    let gateways =
+        [network.subnet4().map(|net| IpAddr::V4(net.addr())), network.subnet6().map(|net| IpAddr::V6(net.addr()))];
+    let mut name_servers = bridge::DNS_NAMESERVERS.of(&network.config).unwrap_or_default();
+    name_servers.retain(|server| !gateways.contains(&Some(*server)));
+    Bridge {
+        has_other_machines: has_other_machines(network),
+        name_servers,
+        domain: DnsName::new(bridge::DNS_DOMAIN.of(&network.config)).ok(),
+    }
+}

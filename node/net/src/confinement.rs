@@ -1,0 +1,89 @@
+//! The desired confinement of the guests of restricted projects on the bridges of this host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use basalt_model::restriction::confinement::Service;
+use ipnet::IpNet;
+
+use crate::{DnsName, HwAddr, IfName};
+
+/// Everything that decides where the packets of confined guests may go.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// All managed bridges.
+    pub bridges: BTreeMap<IfName, Bridge>,
+    pub groups: BTreeMap<GroupId, Group>,
+    /// Interfaces of guests that are known not to be confined. Any other interface keeps its rules while it is on a
+    /// bridge: its guest may still be running.
+    pub released: BTreeSet<IfName>,
+    /// The subnets that are not the internet. Those of this host's own interfaces are added.
+    pub protected: Vec<IpNet>,
+    /// `HOST:PORT` of the TCP listeners that trust members. No guest of any project reaches them.
+    pub cluster_endpoints: BTreeSet<String>,
+    pub services: Vec<Service>,
+    /// A TCP port that confined guests may reach on every address of this host.
+    pub web_port: Option<u16>,
+}
+
+/// A managed bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bridge {
+    /// Whether there are machines on it that the cluster does not manage, as on a LAN.
+    pub has_other_machines: bool,
+    /// The name servers that it announces instead of its own.
+    pub name_servers: Vec<IpAddr>,
+    pub domain: Option<DnsName>,
+}
+
+/// Identifies the guests of one project on one bridge. Addresses are unique only within a bridge.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupId {
+    pub bridge: IfName,
+    /// Empty for the routers of logical networks with confined guests, which only use the bridge's name server.
+    pub project: String,
+}
+
+/// The guests of one project on one bridge of this host, and what they may reach besides the internet.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Group {
+    pub ports: Vec<Port>,
+    /// Interfaces on the same bridge, of any host.
+    pub peers: BTreeSet<HwAddr>,
+    /// Addresses of guests on any bridge.
+    pub addresses: BTreeSet<IpAddr>,
+    pub subnets: Vec<IpNet>,
+    /// Whose DNS queries the group's resolver answers.
+    pub clients: BTreeSet<HwAddr>,
+    /// The only instance names that it resolves, below the bridge's domain.
+    pub names: Vec<(DnsName, IpAddr)>,
+    /// Whether a client may be running.
+    pub is_active: bool,
+}
+
+/// The host's end of a confined interface.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Port {
+    pub name: IfName,
+    /// `None` if it may send from any address.
+    pub sources: Option<Sources>,
+}
+
+/// The addresses from which a confined interface may send.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sources {
+    /// Without one, it can send nothing.
+    pub mac: Option<HwAddr>,
+    pub addresses: Vec<IpAddr>,
+    /// Subnets that are routed to it.
+    pub routes: Vec<IpNet>,
+}
+
+/// How much of the host is compared with the policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Check {
+    /// The host is assumed to be as it was left. The cost follows the size of the change.
+    Changes,
+    /// What other programs have changed is repaired, and resolvers without running clients are stopped.
+    Everything,
+}

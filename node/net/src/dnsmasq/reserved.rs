@@ -1,0 +1,157 @@
+//! IPv4 addresses that this host reserves for confined guests, on bridges whose DHCP server chooses addresses by itself. A
+//! filter needs the address before the guest asks for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::{LEASES, lease};
+use crate::state::State;
+use crate::{BridgeSpec, Error, HwAddr, StaticLease};
+
+const RESERVED: &str = "reserved";
+
+/// The addresses that can be reserved on a bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AddressPool {
+    pub subnet: ipnet::Ipv4Net,
+    /// First and last address of each range from which one is chosen.
+    pub ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
+    /// The addresses of routers, and the fixed ones of other guests.
+    pub taken: BTreeSet<Ipv4Addr>,
+}
+
+/// The reserved addresses of a bridge.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reservations {
+    /// A client is missing if its address is in use, or if none is free.
+    pub addresses: BTreeMap<HwAddr, Ipv4Addr>,
+    pub have_changed: bool,
+}
+
+/// Reserves addresses for exactly these clients. A bridge that has not been made yet has none.
+pub(crate) fn update(
+    state: &State,
+    pool: &AddressPool,
+    clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
+) -> Result<Reservations, Error> {
+    let before = read(state)?;
+    if !state.exists() || (clients.is_empty() && before.is_empty()) {
+        return Ok(Reservations::default());
+    }
+    let mut holders = BTreeMap::new();
+    for lease in lease::parse(&state.read(LEASES)?.unwrap_or_default()) {
+        if let IpAddr::V4(address) = lease.address
+            && let Some(mac) = lease.mac
+        {
+            holders.insert(address, mac);
+        }
+    }
+    let addresses = choose(pool, clients, &before, holders);
+    let text: String = addresses.iter().map(|(mac, address)| format!("{mac} {address}\n")).collect();
+    state.write(RESERVED, &text)?;
+    Ok(Reservations { have_changed: addresses != before, addresses })
+}
+
+/// `holders` are the clients of the present leases.
+fn choose(
+    pool: &AddressPool,
+    clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
+    before: &BTreeMap<HwAddr, Ipv4Addr>,
+    mut holders: BTreeMap<Ipv4Addr, HwAddr>,
+) -> BTreeMap<HwAddr, Ipv4Addr> {
+    let leased: BTreeMap<HwAddr, Ipv4Addr> = holders.iter().map(|(address, mac)| (*mac, *address)).collect();
+    // Before any request is granted: a tenant must not take an address from another by asking for it.
+    for (mac, address) in before.iter().filter(|(mac, _)| clients.contains_key(*mac)) {
+        holders.entry(*address).or_insert(*mac);
+    }
+    let requested: BTreeSet<Ipv4Addr> = clients.values().flatten().copied().collect();
+    let mut chosen = BTreeMap::new();
+    for (mac, request) in clients {
+        let is_free = |address: &Ipv4Addr| {
+            let is_special = [pool.subnet.addr(), pool.subnet.network(), pool.subnet.broadcast()].contains(address);
+            let is_usable = pool.subnet.contains(address) && !is_special && !pool.taken.contains(address);
+            is_usable && holders.get(address).is_none_or(|holder| holder == mac)
+        };
+        let address = match request {
+            Some(request) => Some(*request).filter(is_free),
+            None => {
+                let held = before.get(mac).into_iter().chain(leased.get(mac)).copied();
+                let others = candidates(pool, *mac).filter(|address| !requested.contains(address));
+                held.chain(others).find(is_free)
+            }
+        };
+        if let Some(address) = address {
+            holders.insert(address, *mac);
+            chosen.insert(*mac, address);
+        }
+    }
+    chosen
+}
+
+/// Returns the addresses of the ranges, from a position that depends on the client: so it usually has the same address on
+/// every host, and keeps it through a live migration.
+fn candidates(pool: &AddressPool, mac: HwAddr) -> impl Iterator<Item = Ipv4Addr> {
+    let [_, _, high, upper, lower, low] = mac.0;
+    let position = u32::from_be_bytes([high, upper, lower, low]);
+    pool.ranges.iter().flat_map(move |(first, last)| {
+        let first = u32::from(*first);
+        let last = u32::from(*last);
+        let start = first + position % last.saturating_sub(first).saturating_add(1);
+        (start..=last).chain(first..start).map(Ipv4Addr::from)
+    })
+}
+
+fn read(state: &State) -> Result<BTreeMap<HwAddr, Ipv4Addr>, Error> {
+    let parse = |line: &str| {
+        let (mac, address) = line.split_once(' ')?;
+        Some((mac.parse().ok()?, address.parse().ok()?))
+    };
+    Ok(state.read(RESERVED)?.unwrap_or_default().lines().filter_map(parse).collect())
+}
+
+/// Returns the specification with the reserved addresses in its static leases.
+pub(super) async fn apply(state: &State, spec: &BridgeSpec) -> Result<BridgeSpec, Error> {
+    let mut spec = spec.clone();
+    if spec.span.is_some() {
+        return Ok(spec);
+    }
+    let mut reserved = state.in_background(read).await?;
+    let addresses: BTreeSet<Ipv4Addr> = reserved.values().copied().collect();
+    for lease in &mut spec.static_leases {
+        let fixed = lease.ipv4.filter(|address| !addresses.contains(address));
+        lease.ipv4 = reserved.remove(&lease.mac).or(fixed);
+    }
+    // The guests that are moving here.
+    for (mac, address) in reserved {
+        spec.static_leases.push(StaticLease { mac, ipv4: Some(address), ipv6: None, hostname: None, subdomain: None });
+    }
+    Ok(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mac(number: u8) -> HwAddr {
+        HwAddr([2, 0, 0, 0, 0, number])
+    }
+
+    fn address(number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 0, number)
+    }
+
+    #[test]
+    fn clients_keep_their_addresses_and_get_none_of_others() {
+        let pool = AddressPool {
+            subnet: "10.0.0.1/24".parse().unwrap(),
+            ranges: vec![(address(1), address(6))],
+            taken: [address(2)].into(),
+        };
+        let leases = BTreeMap::from([(address(3), mac(9)), (address(4), mac(4))]);
+        let before = BTreeMap::from([(mac(5), address(5))]);
+        let requests = [(1, Some(3)), (2, Some(5)), (3, Some(2)), (4, None), (5, None), (6, None), (7, None)];
+        let clients = requests.map(|(client, request)| (mac(client), request.map(address)));
+        let expected = [4, 5, 6].map(|number| (mac(number), address(number)));
+        assert_eq!(choose(&pool, &clients.into(), &before, leases), BTreeMap::from(expected));
+    }
+}
