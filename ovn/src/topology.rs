@@ -19,6 +19,7 @@
 //! that users can change. A network that cannot be expressed is left out and reported; it does not hold up the others.
 
 mod acl;
+mod confinement;
 mod desired;
 pub mod facts;
 mod listeners;
@@ -47,6 +48,7 @@ pub fn rows(owner: Uuid, facts: &Facts) -> Rows {
         listeners::add(&mut rows, net);
         peers::add(&mut rows, net);
         acl::add(&mut rows, facts, net);
+        confinement::add(&mut rows, net);
     }
     rows
 }

@@ -324,6 +324,7 @@ const ACL: &[Column] = &[
     set("name"),
     set("severity"),
     set("meter"),
+    map("options"),
     EXTERNAL_IDS,
 ];
 

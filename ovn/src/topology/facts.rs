@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use basalt_model::acl::{Action, Direction, Terms};
 use basalt_model::device::Rates;
 use basalt_model::network::balance::{HealthCheck, Mapped};
-use basalt_model::{AclKey, Mac, NetworkKey, PeerName, SetKey};
+use basalt_model::restriction::confinement::Service;
+use basalt_model::{AclKey, Mac, NetworkKey, PeerName, ProjectName, SetKey};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// All logical networks, and the access lists and address sets that they use.
@@ -53,6 +54,31 @@ pub struct Network {
     pub ports: Vec<Port>,
     pub listeners: Vec<Listener>,
     pub peers: Vec<Peering>,
+    pub confinement: Confinement,
+}
+
+/// What the interfaces of restricted projects on a network may reach; empty without any.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Confinement {
+    pub tenants: Vec<Tenant>,
+    /// The subnets that are not the internet.
+    pub protected: Vec<IpNet>,
+    /// The protected addresses on which routers have forwards or load balancers.
+    pub router_listeners: Vec<IpNet>,
+    /// The ports that members publish on protected addresses.
+    pub services: Vec<Service>,
+    /// The keys of the ports whose names a tenant must not resolve.
+    pub unnamed: BTreeSet<String>,
+}
+
+/// A restricted project on a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tenant {
+    pub project: ProjectName,
+    /// The keys of its ports.
+    pub ports: Vec<String>,
+    /// What they may reach, even if it is protected.
+    pub reachable: Vec<IpNet>,
 }
 
 /// The connection of a network to its uplink.

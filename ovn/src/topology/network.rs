@@ -131,7 +131,7 @@ fn names(rows: &mut Rows, net: &Network) {
     for port in &net.ports {
         let addresses = port.ipv4.iter().map(ToString::to_string).chain(port.ipv6.iter().map(ToString::to_string));
         let addresses: Vec<String> = addresses.collect();
-        if addresses.is_empty() {
+        if addresses.is_empty() || net.confinement.unnamed.contains(&port.key) {
             continue;
         }
         let instance = port.key.split('/').next().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Reads logical networks from the replicated state.
 
 mod objects;
+mod tenants;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,7 +13,7 @@ use basalt_model::member::{Duty, Member, Role};
 use basalt_model::network::{self as model, NetworkKind, listen, port, router_mac};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::facts::{Facts, Mode6, Network, Outside, Port, priorities};
+use super::facts::{Confinement, Facts, Mode6, Network, Outside, Port, priorities};
 
 /// Duration of a DHCP lease, in seconds. An interface keeps its address for its lifetime.
 const LEASE: u32 = 3600;
@@ -24,9 +25,13 @@ pub fn read(state: &ClusterState) -> Facts {
     let logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
     let mut networks: BTreeMap<u32, Network> =
         state.networks.values().filter(logical).map(|n| (n.number, network(state, n, &chassis))).collect();
+    let mut owners = tenants::Owners::new();
     for port in port::all(state) {
-        if let Some(net) = networks.get_mut(&port.network.number) {
-            net.ports.extend(interface(state, &port));
+        if let Some(net) = networks.get_mut(&port.network.number)
+            && let Some(interface) = interface(state, &port)
+        {
+            owners.insert(interface.key.clone(), &port.instance.project);
+            net.ports.push(interface);
         }
     }
     let logical = state.networks.values().filter(logical);
@@ -34,6 +39,11 @@ pub fn read(state: &ClusterState) -> Facts {
     for (number, peers) in peers {
         if let Some(net) = networks.get_mut(&number) {
             net.peers = peers;
+        }
+    }
+    for (number, confinement) in tenants::read(state, &networks, &owners) {
+        if let Some(net) = networks.get_mut(&number) {
+            net.confinement = confinement;
         }
     }
     Facts { networks: networks.into_values().collect(), lists: objects::lists(state), sets: objects::sets(state) }
@@ -84,6 +94,7 @@ fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -
         ports: Vec::new(),
         listeners: uplink.map(|uplink| objects::listeners(network, uplink)).unwrap_or_default(),
         peers: Vec::new(),
+        confinement: Confinement::default(),
     }
 }
 

@@ -152,6 +152,7 @@ fn network(number: u8) -> impl Strategy<Value = Network> {
                 outside,
                 ports,
                 peers: Vec::new(),
+                confinement: facts::Confinement::default(),
             }
         },
     )
@@ -218,6 +219,7 @@ pub(crate) fn example() -> Facts {
         ports: vec![instance(7, 2), router],
         listeners: Vec::new(),
         peers: Vec::new(),
+        confinement: facts::Confinement::default(),
     };
     Facts { networks: vec![network], ..Facts::default() }
 }

@@ -1,0 +1,142 @@
+//! Keeps the interfaces of restricted projects from members, management networks and other projects.
+//!
+//! ```text
+//!  priority   from confined interfaces, after load balancing
+//!       100   drop: to a protected subnet
+//!       200   allow: to their project and what is opened for it; to published ports; DHCP, DNS, neighbour discovery
+//! ```
+//! These rows are in another stage of the switch than the access control lists, so a packet must pass both. Replies pass,
+//! as the rows that allow make the switch track connections.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use basalt_model::network::subnet::checker4;
+use ipnet::IpNet;
+
+use super::facts::Network;
+use crate::nb::{Rows, Table};
+
+const DROP_PRIORITY: i64 = 100;
+const ALLOW_PRIORITY: i64 = 200;
+
+/// Adds the rows of one network.
+pub(super) fn add(rows: &mut Rows, net: &Network) {
+    let confinement = &net.confinement;
+    if confinement.tenants.is_empty() {
+        return;
+    }
+    let all_ports = confinement.tenants.iter().flat_map(|tenant| &tenant.ports);
+    let all = Group::add(rows, net, "confined".to_owned(), all_ports);
+    let protected = all.destinations(rows, "protected", &confinement.protected);
+    all.add_rule(rows, "protected", Verdict::Drop, &protected);
+    let routers = all.destinations(rows, "routers", &confinement.router_listeners);
+    all.add_rule(rows, "routers", Verdict::Allow, &routers);
+    for (name, condition) in exceptions(net) {
+        all.add_rule(rows, &name, Verdict::Allow, &condition);
+    }
+    for tenant in &confinement.tenants {
+        // Names in matches can have fewer characters than those of projects.
+        let digits: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
+        let group = Group::add(rows, net, format!("tenant{digits}"), tenant.ports.iter());
+        let reachable = group.destinations(rows, "reachable", &tenant.reachable);
+        group.add_rule(rows, "reachable", Verdict::Allow, &reachable);
+    }
+}
+
+/// Returns the traffic that all confined interfaces may send, by the name of its rule.
+fn exceptions(net: &Network) -> BTreeMap<String, String> {
+    let mut exceptions = BTreeMap::new();
+    for (name, condition) in [
+        ("neighbours", "nd || nd_rs || (icmp6 && icmp6.type == {131, 132, 143} && ip6.dst == ff02::/16)"),
+        ("dhcp4", "udp.dst == 67 && ip4.dst == 255.255.255.255"),
+        ("dhcp6", "udp.dst == 547 && ip6.dst == ff02::1:2"),
+        // The switch has already replaced the address of a forward or load balancer by that of its target.
+        ("balanced", "ct.dnat"),
+    ] {
+        exceptions.insert(name.to_owned(), condition.to_owned());
+    }
+    if let Some(gateway) = net.gateway4 {
+        let condition = format!("ip4.dst == {} && (icmp4.type == 8 || udp.dst == {{53, 67}})", gateway.addr());
+        exceptions.insert("gateway4".to_owned(), condition);
+        exceptions.insert("health-checks".to_owned(), format!("ip4.dst == {}", checker4(gateway)));
+    }
+    if let Some(gateway) = net.gateway6 {
+        let condition = format!("ip6.dst == {} && (icmp6.type == 128 || udp.dst == 53)", gateway.addr());
+        exceptions.insert("gateway6".to_owned(), condition);
+    }
+    for resolver in &net.resolvers {
+        let condition = format!("{}.dst == {resolver} && (udp.dst == 53 || tcp.dst == 53)", family(*resolver));
+        exceptions.insert(format!("names-{resolver}"), condition);
+    }
+    for service in &net.confinement.services {
+        let address = service.address;
+        let transport = service.transport.as_str();
+        let ports = format!("{} <= {transport}.dst <= {}", service.first_port, service.last_port);
+        let condition = format!("{}.dst == {address} && {transport} && {ports}", family(address));
+        exceptions.insert(format!("service-{address}-{transport}-{}", service.first_port), condition);
+    }
+    exceptions
+}
+
+fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip4" } else { "ip6" }
+}
+
+#[derive(Clone, Copy)]
+enum Verdict {
+    Allow,
+    Drop,
+}
+
+/// A port group, which holds the rules for what its interfaces send.
+struct Group {
+    key: String,
+    name: String,
+}
+
+impl Group {
+    fn add<'a>(rows: &mut Rows, net: &Network, label: String, ports: impl Iterator<Item = &'a String>) -> Self {
+        let group = Group { key: net.key(&label), name: format!("basalt_net{}_{label}", net.number) };
+        let row = rows.add(Table::PortGroup, group.key.as_str());
+        row.text("name", group.name.as_str());
+        for port in ports {
+            row.refer("ports", net.key(&format!("port/{port}")));
+        }
+        group
+    }
+
+    /// Adds the address sets for these subnets, and returns the match for packets to them.
+    fn destinations(&self, rows: &mut Rows, label: &str, subnets: &[IpNet]) -> String {
+        let mut matches = Vec::new();
+        for wanted in ["ip4", "ip6"] {
+            let of_family = subnets.iter().filter(|subnet| family(subnet.addr()) == wanted);
+            let addresses: Vec<String> = of_family.map(ToString::to_string).collect();
+            if addresses.is_empty() {
+                continue;
+            }
+            let name = format!("{}_{label}_{wanted}", self.name);
+            matches.push(format!("{wanted}.dst == ${name}"));
+            let row = rows.add(Table::AddressSet, format!("{}/{label}-{wanted}", self.key));
+            row.text("name", name).texts("addresses", addresses);
+        }
+        matches.join(" || ")
+    }
+
+    /// Adds a rule, unless its condition is empty.
+    fn add_rule(&self, rows: &mut Rows, label: &str, verdict: Verdict, condition: &str) {
+        if condition.is_empty() {
+            return;
+        }
+        let (priority, action) = match verdict {
+            Verdict::Allow => (ALLOW_PRIORITY, "allow-related"),
+            Verdict::Drop => (DROP_PRIORITY, "drop"),
+        };
+        let key = format!("{}/rule/{label}", self.key);
+        let row = rows.add(Table::Acl, key.as_str());
+        row.integer("priority", priority).text("direction", "from-lport").text("action", action);
+        row.text("match", format!("inport == @{} && ({condition})", self.name));
+        row.put("options", "apply-after-lb", "true");
+        rows.add(Table::PortGroup, self.key.as_str()).refer("acls", key);
+    }
+}
