@@ -8,7 +8,7 @@
 mod acl;
 mod connectivity;
 mod diagnostics;
-mod endpoint;
+pub(crate) mod endpoint;
 mod faults;
 mod limits;
 mod moves;
@@ -17,7 +17,7 @@ mod routing;
 mod services;
 mod switch_ports;
 mod tenants;
-mod world;
+pub(crate) mod world;
 
 use basalt_tests::{facility, require};
 

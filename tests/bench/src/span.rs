@@ -71,7 +71,7 @@ fn inside<T: Send>(pid: i64, make: impl FnOnce() -> std::io::Result<T> + Send) -
 }
 
 /// Returns the rate of one connection, in Gbit/s.
-fn rate([from, to]: [i64; 2], address: IpAddr) -> Result<f64> {
+pub(crate) fn rate([from, to]: [i64; 2], address: IpAddr) -> Result<f64> {
     let listener = inside(to, || TcpListener::bind(SocketAddr::new(address, 0)))?;
     let target = listener.local_addr()?;
     let mut sender = inside(from, || TcpStream::connect_timeout(&target, Duration::from_secs(10)))?;

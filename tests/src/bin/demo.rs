@@ -70,6 +70,7 @@ fn up(directory: &Path) -> Result<()> {
     lose_host(&bed)?;
     launch_containers(&bed)?;
     cross_members(&bed)?;
+    confine_tenants(&bed, directory)?;
     hot_plug(first, directory)?;
     share_volume(first)?;
     back_up(first, directory)?;
@@ -196,6 +197,50 @@ fn cross_members(bed: &Testbed) -> Result<()> {
     show(first, &["move", "c2", "--target", &third.name])?;
     reach()?;
     show(first, &["move", "c2", "--target", &second.name])
+}
+
+/// Shows what the guest of a restricted project reaches. The internet is a web server in the namespace between the hosts.
+fn confine_tenants(bed: &Testbed, directory: &Path) -> Result<()> {
+    const OUTSIDE: &str = "203.0.113.1";
+    let [first, second, _] = &bed.nodes[..] else { bail!("three nodes") };
+    let pages = directory.join("outside");
+    std::fs::create_dir(&pages).context("create the directory of the web server")?;
+    std::fs::write(pages.join("index.html"), "hello from outside\n").context("write its page")?;
+    let fabric = bed.fabric.netns();
+    host::run(&["ip", "-n", &fabric, "address", "add", OUTSIDE, "dev", "lo"])?;
+    host::run(&["ip", "-n", &first.netns, "route", "add", OUTSIDE, "via", &bed.fabric.gateway().to_string()])?;
+    let server = format!("busybox httpd -p {OUTSIDE}:80 -h \"$0\" >/dev/null 2>&1");
+    host::run(&["nsenter", &format!("--net=/run/netns/{fabric}"), "sh", "-c", &server, &pages.display().to_string()])?;
+
+    heading("Two tenants share the default network; red reaches the outside, but neither the hosts nor blue");
+    let run = |line: &str| show(first, &line.split(' ').collect::<Vec<_>>());
+    for project in ["red", "blue"] {
+        run(&format!(
+            "project create {project} -c restricted=true -c features.images=false -c features.profiles=false"
+        ))?;
+        run(&format!("launch busybox web --project {project} --target {}", first.name))?;
+    }
+    let fetch = ["exec", "web", "--project", "red", "--", "wget", "-qO-", &format!("http://{OUTSIDE}/")];
+    wait::until_true("red reaches the outside", Duration::from_secs(30), || first.basalt(&fetch).map(|_| true))?;
+    show(first, &fetch)?;
+    let neighbour = wait::until("blue has an address", Duration::from_secs(30), || {
+        let listed = first.basalt(&["list", "--project", "blue", "-c", "4", "-f", "csv"])?;
+        Ok(listed.split_whitespace().next().map(str::to_owned))
+    })?;
+    let targets = format!("{0}:8443 {1}:8443 {neighbour}:80", first.address, second.address);
+    let probe = format!("for to in {targets}; do nc -w 2 $to </dev/null && echo $to answers; done 2>&1; true");
+    for (project, instance, answers) in [("red", "web", 0), ("default", "c1", 3)] {
+        let arguments = ["exec", instance, "--project", project, "--", "sh", "-c", &probe];
+        wait::until_true(&format!("{answers} listeners answer {project}"), Duration::from_secs(30), || {
+            Ok(first.basalt(&arguments)?.matches("answers").count() == answers)
+        })?;
+        show(first, &arguments)?;
+    }
+    for project in ["red", "blue"] {
+        run(&format!("delete --force web --project {project}"))?;
+        run(&format!("project delete {project}"))?;
+    }
+    Ok(())
 }
 
 /// Plugs a network interface and a directory of the host into a running container, and takes them out again.
