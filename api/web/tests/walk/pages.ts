@@ -115,7 +115,9 @@ step("every page is accessible, and shows markup as text", async () => {
   await explore("Account", 0);
   await admin.visit("/instances/web1?project=default");
   await page.getByText(MARKUP.replace("\u202e", "\\u202e")).waitFor();
-  await page.getByText(/A failover would lose the last \d/).waitFor();
+  await page.getByText("Current", { exact: true }).waitFor();
+  await page.getByText("Manual", { exact: true }).waitFor();
+  assert.match(await basalt("info", "web1"), /Failover: Manual.*\nStandby copies: Current\n/);
 });
 
 step("power and the terminal work on a phone", async () => {
