@@ -150,7 +150,7 @@ fn a_running_container_moves_by_increments_on_btrfs() {
     check_plan(node);
 }
 
-/// A size below the content of a stopped instance is stored, although it cannot be applied.
+/// A size below the content of a stopped instance is refused. An export by an earlier release can have one.
 fn lowered(storage: &str) {
     let (bed, _keys) = start(Options { storage: storage.into(), ..Options::fake(1) });
     let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
@@ -159,14 +159,19 @@ fn lowered(storage: &str) {
     run(node, "backup run nas c");
     assert_eq!(stderr(node, "backup restore nas c fits", true), "");
     assert_eq!(size(node, "config device get fits root size"), 64 * MIB);
-    run(node, "config device set c root size=8MiB");
-    run(node, "backup run nas c");
-    run(node, &format!("export c {dir}/c.tar --compression none"));
-    for (line, name) in [("backup restore nas c c1".to_owned(), "c1"), (format!("import {dir}/c.tar c2"), "c2")] {
-        assert!(stderr(node, &line, true).contains("raised from 8MiB to "), "{line}");
-        run(node, &format!("file pull {name}/large {dir}/{name}"));
-        assert!(std::fs::read(format!("{dir}/{name}")).unwrap() == std::fs::read(&large).unwrap(), "{line}");
+    let refused = stderr(node, "config device set c root size=8MiB", false);
+    assert!(refused.contains("the root disk of c holds 2"), "{refused}");
+    assert_eq!(size(node, "config device get c root size"), 64 * MIB);
+    let export = format!("{dir}/c.tar");
+    run(node, &format!("export c {export} --compression none"));
+    let mut file = std::fs::read(&export).unwrap();
+    while let Some(at) = file.windows(5).position(|text| text == b"64MiB") {
+        file[at..at + 2].copy_from_slice(b"10");
     }
+    std::fs::write(&export, file).unwrap();
+    assert!(stderr(node, &format!("import {export} c2"), true).contains("raised from 10MiB to "));
+    run(node, &format!("file pull c2/large {dir}/c2"));
+    assert!(std::fs::read(format!("{dir}/c2")).unwrap() == std::fs::read(&large).unwrap());
 
     // A larger size applies to a stopped container, and to the copy that is refreshed from it.
     for line in ["create g --empty -d root,size=8MiB", "copy g g2", "config device set g root size=64MiB"] {

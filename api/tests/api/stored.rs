@@ -56,7 +56,7 @@ async fn no_stored_value_blocks_an_edit() {
             set_level(&world, EARLIER).await;
             let answer = match object.name {
                 "storage" => {
-                    let body = json!({"name": "old", "driver": "dir", "config": stored});
+                    let body = json!({"name": "old", "driver": "zfs", "config": stored});
                     client.post("/1.0/storage-pools", body).await
                 }
                 _ => client.patch(url, json!({"config": stored})).await,

@@ -18,10 +18,10 @@ on h1 'basalt -q snapshot create db early'
 flush_records db /root/log /srv/log
 eventually flushes_on db h1
 
-step "they outlive the agent, and a resize that is refused"
+step "they outlive the agent, and a resize that waits for the next start"
 on h1 'systemctl restart basaltd'
 eventually flushes_on db h1
-has "$(on h1 'basalt config device set db root size=128MiB' 2>&1 || true)" 'stop its instances first'
+has "$(on h1 'basalt config device set db root size=128MiB' 2>&1 || true)" 'at its next start'
 same "its mapped images" 2 "$(mapped_on h1)"
 
 step "it moves, and nobody is fenced"

@@ -206,9 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_root_disk_is_warned_of() {
+    fn a_smaller_root_disk_is_warned_of_while_its_member_is_offline() {
         let sized = |size| vm(&[], &[&[("path", "/"), ("pool", "p"), ("size", size)]]);
-        let present = Instance { spec: sized("2GiB"), ..testing::instance("v1") };
+        let placement =
+            basalt_model::instance::Placement::On { node: basalt_model::NodeId(9), epoch: basalt_model::Epoch(1) };
+        let present = Instance { spec: sized("2GiB"), placement, ..testing::instance("v1") };
         let warns = |size| warning(&ClusterState::default(), &sized(size), &present).is_some();
         assert_eq!(["1GiB", "2GiB", "3GiB"].map(warns), [true, false, false]);
     }
