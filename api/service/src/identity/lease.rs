@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::access::Need;
+use basalt_model::keys::cluster::AUTH_LOGIN_EXPIRY;
 use basalt_model::{Cluster, StateView};
 use basalt_port::clock;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,11 +26,18 @@ pub struct Lease {
     caller: ForwardedIdentity,
     need: Need,
     local_login: Option<LocalLogin>,
+    opened_at: Instant,
 }
 
 impl Lease {
     pub fn new(cluster: Arc<dyn Cluster>, who: &Identity) -> Self {
-        Lease { cluster, caller: who.seen.clone(), need: who.need, local_login: who.local_login.clone() }
+        Lease {
+            cluster,
+            caller: who.seen.clone(),
+            need: who.need,
+            local_login: who.local_login.clone(),
+            opened_at: Instant::now(),
+        }
     }
 
     /// Waits until the caller no longer has all the rights that the request was checked with: its identity was removed
@@ -89,7 +97,13 @@ impl Lease {
     fn granted_for(&self, view: &StateView) -> Option<Duration> {
         let (trust, rights) = self.caller.granted(self.need, view);
         let left = rights.until.map(|until| Duration::from_micros(until.0.saturating_sub(clock::now().0)));
-        self.caller.keeps_trust(&trust, view).then_some(left.unwrap_or(Duration::MAX))
+        let mut left = left.unwrap_or(Duration::MAX);
+        // The provider does not report that it has removed a user, so a stream lasts no longer than a login would.
+        if self.caller.protocol == Protocol::Oidc && self.caller.login.is_none() {
+            let lifetime = Duration::from_secs(AUTH_LOGIN_EXPIRY.of(&view.config));
+            left = left.min(lifetime.checked_sub(self.opened_at.elapsed())?);
+        }
+        self.caller.keeps_trust(&trust, view).then_some(left)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Users of an identity provider, after it has authenticated them.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use basalt_api::Origin;
@@ -8,6 +9,7 @@ use basalt_model::Command;
 use basalt_model::access::identity::Oidc;
 use basalt_model::access::{AccessCommand, IdentityId, Method, Need};
 use basalt_port::clock;
+use basalt_service::identity::lease::Lease;
 use basalt_service::identity::{Identity, PeerCertificate};
 use http::Request;
 use serde_json::json;
@@ -69,4 +71,15 @@ async fn users_of_a_former_provider_lose_their_logins_tokens_and_streams() {
         token.get(ME).await.error(401);
         while next(&mut events).await.is_some() {}
     }
+}
+
+#[tokio::test]
+async fn a_stream_of_an_access_token_lasts_as_long_as_a_login() {
+    let world = World::of(1).await;
+    let who = Identity::authenticated(&user(&world).await, None, "127.0.0.1:1".into());
+    world.client().patch("/1.0", json!({"config": {"auth.login_expiry": "1S"}})).await.ok();
+    let opened_at = Instant::now();
+    let lease = Lease::new(Arc::new(world.nodes[0].cluster.clone()), &who.admitted(Need::Guest, &world.state()));
+    tokio::time::timeout(Duration::from_secs(10), lease.ended()).await.expect("the stream ends");
+    assert!(opened_at.elapsed() >= Duration::from_secs(1));
 }
