@@ -86,7 +86,11 @@ fn check_instances(who: &Identity, before: &ClusterState, after: &ClusterState) 
 }
 
 fn check_profiles(who: &Identity, before: &ClusterState, after: &ClusterState) -> Result<(), Error> {
-    for (_, profile) in after.profiles.iter().filter(|(key, profile)| before.profiles.get(*key) != Some(*profile)) {
+    for (key, profile) in after.profiles.iter() {
+        let earlier = before.profiles.get(key);
+        if earlier.is_some_and(|earlier| earlier.config == profile.config && earlier.devices == profile.devices) {
+            continue;
+        }
         let object = format!("profile {}", profile.name);
         if let Some(setting) = after.host_access(&profile.project, &profile.config, &profile.devices) {
             return Err(refusal(&object, &setting, &profile.project));

@@ -30,7 +30,7 @@ async fn upload(tenant: &Remote, path: &str, file: Vec<u8>) -> Answer {
 async fn images_of_a_tenant_count_whether_or_not_it_shares_them() {
     for has_own in ["true", "false"] {
         let world = World::of(1).await;
-        let tenant = tenant(&world, json!({"limits.disk": "100", "features.images": has_own})).await;
+        let tenant = tenant(&world, json!({"limits.disk": "100B", "features.images": has_own})).await;
         let client = world.client();
         world.remotes.images.lock().unwrap().insert("first".into(), &[b'a'; 60]);
         let first = json!({"source": {"type": "image", "server": "https://far", "alias": "first"}});
