@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_model::command::PoolCommand;
 use basalt_model::instance::{Intent, Phase};
 use basalt_model::pool::{Pool, PoolKind, PoolStatus};
-use basalt_model::{Cluster, Command, testing};
+use basalt_model::{Command, testing};
 use basalt_runtime::{Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
 use tokio::sync::watch;
 use tokio::time::timeout;

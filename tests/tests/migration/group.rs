@@ -120,7 +120,7 @@ fn check(api: &Api) -> Result<String> {
 /// Returns during a round that has brought the root disks, and needs minutes for the volume.
 pub(super) fn stall(home: &Node) -> Result<()> {
     wait_for_copy(&home.api(), "db")?;
-    run(home, "storage set fast rsync.bwlimit=100B")?;
+    run(home, "storage set fast rsync.bwlimit=100KiB")?;
     run(home, "exec db -- dd if=/dev/urandom of=/data/late bs=16M count=1 iflag=fullblock")?;
     wait::until_true("the copy falls behind", 30 * SECOND, || {
         Ok(home.api().get("/1.0/instances/db/state")?["standby_age"].as_u64() > Some(3))

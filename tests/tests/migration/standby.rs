@@ -67,7 +67,7 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     // All of its files would take more than two minutes.
     let pool = api.get("/1.0/storage-pools").unwrap()[0].as_str().unwrap().to_owned();
     let limit = |rate: &str| api.run("PATCH", &pool, &json!({"config": {"rsync.bwlimit": rate}})).unwrap();
-    limit("500B");
+    limit("500KiB");
     let (before, begun) = (count(&api).unwrap(), Instant::now());
     relocate(&api, "c", &keeper.name, None).unwrap();
     assert!(begun.elapsed() < 90 * SECOND, "{:?}", begun.elapsed());
