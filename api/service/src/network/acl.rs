@@ -16,6 +16,9 @@ use crate::outcome::{self, Listed, Outcome, Shown};
 use crate::{etag, spec};
 
 fn show(call: &Call, acl: &Acl) -> wire::Acl {
+    // A tenant may put a shared list on its interfaces, but the rules name the addresses of others.
+    let name_only = Acl { project: acl.project.clone(), ..Acl::new(acl.name.clone()) };
+    let acl = if super::shared::is_foreign(call, &acl.project) { &name_only } else { acl };
     wire::Acl {
         name: acl.name.to_string(),
         description: acl.description.clone(),

@@ -160,7 +160,7 @@ fn check_others<'a>(
     others: impl Iterator<Item = &'a Rule>,
 ) -> Result<(), StepError> {
     let bridges = view.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
-    let mut taken: Vec<Forward> = bridges.flat_map(acl::forwards).collect();
+    let mut taken: Vec<Forward> = bridges.flat_map(|network| acl::forwards(view, network)).collect();
     taken.extend(others.map(|(_, rule)| rule.forward.clone()));
     for (device, Translation { forward, .. }) in wanted {
         if taken.iter().any(|other| overlap(forward, other)) {
