@@ -143,8 +143,10 @@ pub(super) fn preserved(old: &Node) -> Result<()> {
     let lost = wait::until("the old volumes are kept", 60 * SECOND, || {
         let all = old.api().get("/1.0/storage-pools/fast/volumes/custom?recursion=1")?;
         let names = all.as_array().into_iter().flatten().filter_map(|volume| volume["name"].as_str());
-        let lost: Vec<String> = names.filter(|name| name.contains("-lost-")).map(str::to_owned).collect();
-        Ok((lost.len() == 3).then_some(lost))
+        let lost = names.filter(|name| name.contains("-lost-")).map(str::to_owned);
+        let (snapshots, volumes): (Vec<String>, Vec<String>) = lost.partition(|name| name.contains('/'));
+        let has_snapshot = snapshots.iter().any(|name| name.starts_with("records") && name.ends_with("/empty"));
+        Ok((volumes.len() == 3 && has_snapshot).then_some(volumes))
     })?;
     // Before its replica had caught up, the member may have reported itself as online too early.
     wait::until_true("the member is online", 30 * SECOND, || {

@@ -63,7 +63,7 @@ has_data db /srv/newer
 step "the host comes back, keeps the old disks, and does not start it"
 on h1 'basalt config set db replication.failover=false replication.targets=0; basalt config set cluster.offline_threshold=300'
 power_on h2
-eventually on h1 '[ $(basalt storage volume list default -f csv | grep -c -e -lost-) = 2 ]'
+eventually on h1 '[ $(basalt storage volume list default -f csv | grep -c -e "-lost-[0-9]*,") = 2 ]'
 on h2 '! pgrep -f "lxc monito[r]"'
 
 step "its snapshot has come along"
