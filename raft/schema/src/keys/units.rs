@@ -27,7 +27,11 @@ fn smallest_without_unit(entry: &Entry) -> Option<u64> {
     if [volume::ZFS_BLOCKSIZE.name(), pool::VOLUME_ZFS_BLOCKSIZE.name()].contains(&entry.name) {
         return None;
     }
-    if entry.check == Check::DiskRate || entry.name == pool::RSYNC_BWLIMIT.name() {
+    // A plain number is in KiB here, as for rsync.
+    if entry.name == pool::RSYNC_BWLIMIT.name() {
+        return None;
+    }
+    if entry.check == Check::DiskRate {
         return Some(4 * KIB);
     }
     matches!(entry.check, Check::Size | Check::Memory).then_some(MIB)
@@ -52,6 +56,7 @@ mod tests {
             (disk::TABLE, "size", "10", false),
             (disk::TABLE, "limits.read", "500", false),
             (disk::TABLE, "limits.read", "500iops", true),
+            (pool::TABLE, "rsync.bwlimit", "500", true),
             (volume::TABLE, "zfs.blocksize", "8192", true),
         ] {
             let config = Config::from([(key.to_owned(), value.to_owned())]);
