@@ -31,6 +31,11 @@ pub(super) fn of_failover(assessor: &Assessor<'_>, instance: &Instance) -> Verdi
     if !is_automatic && wanted_copies(view, instance) == 0 && !view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Off", "the instance is down while its member is");
     }
+    let is_unassigned = view.standbys_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
+    if is_unassigned && wanted_copies(view, instance) > 0 {
+        let reason = "no member keeps a standby copy so far; if that lasts, `basalt warning list` has the cause";
+        return verdict(Level::Bad, "No copy yet", reason);
+    }
     if let Some(why) = view.stays_with_member(instance) {
         return verdict(Level::Bad, "Impossible", why);
     }

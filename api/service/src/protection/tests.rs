@@ -98,6 +98,8 @@ fn a_copy_must_exist_and_be_current() {
     assert_eq!(bed.levels()[..2], [Level::Bad; 2]);
     let unasked = Assessor::new(&bed.state, &bed.standing, None, NOW).assess(&bed.web);
     assert_eq!([unasked.failover.level, unasked.standby.level], [Level::Unknown; 2]);
+    bed.state.standbys.remove(&bed.web.id);
+    assert_eq!(bed.assess_at(NOW).failover.summary, "No copy yet");
 }
 
 #[test]

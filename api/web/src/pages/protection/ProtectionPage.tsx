@@ -56,7 +56,7 @@ const COLUMNS: Column<InstanceRow>[] = [
     title: "Last good backup",
     value: (row) => moment(row.backup?.last_success),
     cell: ({ backup }) => backup && <Time value={backup.last_success} />,
-    width: 130,
+    width: 140,
     optional: 2,
   },
   {
