@@ -45,3 +45,16 @@ fn each_command_sends_what_its_action_sends() {
     require!(facility::testbed().or_else(facility::browser));
     web::run("commands", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
 }
+
+/// The console adds up the space of each `disk` once.
+#[test]
+fn pools_on_one_file_system_report_one_disk() {
+    require!(facility::testbed());
+    let bed = Testbed::cluster(&Options::fake(1)).unwrap();
+    let node = &bed.nodes[0];
+    node.basalt(&["storage", "create", "second", "dir"]).unwrap();
+    let state = node.api().get(&format!("/1.0/cluster/members/{}/state", node.name)).unwrap();
+    let pools = &state["storage_pools"];
+    assert!(pools["default"]["disk"].is_string(), "{pools}");
+    assert_eq!(pools["default"]["disk"], pools["second"]["disk"]);
+}
