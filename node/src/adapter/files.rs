@@ -2,6 +2,7 @@
 //! inside.
 
 mod kept;
+mod unmounted;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,23 +36,26 @@ impl AllFiles {
         Self { containers, vms }
     }
 
-    fn of(&self, tree: Tree) -> Result<&dyn Files, FileError> {
+    fn of(&self, tree: Tree, path: &Path) -> Result<&dyn Files, FileError> {
         let Tree::Instance(id) = tree else { return Ok(&self.containers) };
         let view = self.containers.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
-        Ok(match instance.spec.kind {
-            Kind::Container => &self.containers,
-            Kind::VirtualMachine => &self.vms,
-        })
+        match instance.spec.kind {
+            Kind::Container => {
+                unmounted::check(&view, instance, path)?;
+                Ok(&self.containers)
+            }
+            Kind::VirtualMachine => Ok(&self.vms),
+        }
     }
 
     /// Like [`Self::of`], for a change.
-    fn to_change(&self, tree: Tree) -> Result<&dyn Files, FileError> {
+    fn to_change(&self, tree: Tree, path: &Path) -> Result<&dyn Files, FileError> {
         if matches!(tree, Tree::Snapshot(..)) {
             return Err(FileError::ReadOnly);
         }
         keeps(&*self.containers.cluster, tree)?;
-        self.of(tree)
+        self.of(tree, path)
     }
 }
 
@@ -81,50 +85,51 @@ impl FileServers for Agents {
 #[async_trait]
 impl Files for AllFiles {
     async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
-        self.of(tree)?.stat(tree, path, follow).await
+        self.of(tree, path)?.stat(tree, path, follow).await
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        self.to_change(tree)?.set_attributes(tree, path, set).await
+        self.to_change(tree, path)?.set_attributes(tree, path, set).await
     }
 
     async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
         if !(how.write || how.append || how.truncate || how.create.is_some()) {
-            return self.of(tree)?.open(tree, path, how).await;
+            return self.of(tree, path)?.open(tree, path, how).await;
         }
-        let file = self.to_change(tree)?.open(tree, path, how).await?;
+        let file = self.to_change(tree, path)?.open(tree, path, how).await?;
         Ok(Arc::new(Kept { file, tree, cluster: Arc::clone(&self.containers.cluster) }))
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
-        self.of(tree)?.open_dir(tree, path).await
+        self.of(tree, path)?.open_dir(tree, path).await
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
-        self.to_change(tree)?.mkdir(tree, path, mode).await
+        self.to_change(tree, path)?.mkdir(tree, path, mode).await
     }
 
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        self.to_change(tree)?.remove_file(tree, path).await
+        self.to_change(tree, path)?.remove_file(tree, path).await
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        self.to_change(tree)?.remove_dir(tree, path).await
+        self.to_change(tree, path)?.remove_dir(tree, path).await
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
-        self.to_change(tree)?.rename(tree, from, to, replace).await
+        self.of(tree, from)?;
+        self.to_change(tree, to)?.rename(tree, from, to, replace).await
     }
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
-        self.to_change(tree)?.symlink(tree, target, path).await
+        self.to_change(tree, path)?.symlink(tree, target, path).await
     }
 
     async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        self.to_change(tree)?.hard_link(tree, existing, path).await
+        self.to_change(tree, path)?.hard_link(tree, existing, path).await
     }
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
-        self.of(tree)?.readlink(tree, path).await
+        self.of(tree, path)?.readlink(tree, path).await
     }
 }

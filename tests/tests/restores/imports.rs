@@ -143,6 +143,12 @@ fn an_export_is_imported_with_its_own_volumes() {
     }
     run(node, &format!("file push {dir}/large db/large"));
     run(node, &format!("storage volume file push {dir}/large default pgdata/large"));
+    // The volume of a stopped container is not mounted, so these would reach the root disk instead.
+    for command in [format!("file push --create-dirs {dir}/large db/data/new"), "file pull db/data/large -".to_owned()]
+    {
+        let refusal = stderr(node, &command, false);
+        assert!(refusal.contains("storage volume file"), "{command}: {refusal}");
+    }
     write_note(node, path, "pgdata", "snapshot");
     run(node, "snapshot create db s0 --with-volumes");
     write_note(node, path, "pgdata", "exported");
