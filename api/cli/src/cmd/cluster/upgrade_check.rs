@@ -46,6 +46,10 @@ struct Inventory {
 pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
     let client = context.client()?.in_project(None);
     let inventory = Inventory::read(&client).await.context("cannot read the cluster: run this as an administrator")?;
+    let environment = inventory.server.environment.as_ref();
+    if environment.is_some_and(|environment| environment.basalt_version.starts_with(env!("CARGO_PKG_VERSION"))) {
+        output::note("The member that answers is already upgraded, so some of these changes may be in effect.");
+    }
     let changes = inventory.changes();
     output.list(&changes, || {
         let mut table = Table::new(["OBJECT", "CHANGE", "WHAT TO DO"]);
