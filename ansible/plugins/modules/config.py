@@ -39,9 +39,16 @@ changed_keys:
 from ansible.module_utils.basic import AnsibleModule
 from ansible_collections.basalt.cluster.plugins.module_utils import api, keys
 
+# The cluster stores these with a final line break, which the lookup `file` removes.
+CERTIFICATE_KEYS = ("network.ovn.ca_cert", "network.ovn.client_cert")
+
 
 def configure(module, agent):
-    changes = keys.differences(module.params["config"], agent.get("/1.0")["config"])
+    present = agent.get("/1.0")["config"]
+    changes = keys.differences(module.params["config"], present)
+    for key in CERTIFICATE_KEYS:
+        if key in changes and changes[key].strip() == present.get(key, "").strip():
+            del changes[key]
     if changes and not module.check_mode:
         agent.request("PATCH", "/1.0", {"config": changes})
     # There is no diff, as values may be private keys.
