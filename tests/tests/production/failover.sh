@@ -55,6 +55,8 @@ eventually has_standby_of $written
 
 step "it fails over when its host loses power"
 on h1 'basalt config set db replication.failover=true; basalt config set cluster.offline_threshold=20'
+# The guard starts only if another member could take over: with three voters, and a copy that is not too old.
+eventually on h2 'pgrep -f "exe guar[d]"'
 sleep 10
 cut_power h2
 is_whole h1
