@@ -258,7 +258,11 @@ impl Session {
         match request {
             Request::Close { handle } => self.handles.remove(&handle).map(drop).ok_or(NO_HANDLE)?,
             Request::Write { handle, offset, data } => {
-                self.file(handle)?.write_at(offset, Bytes::copy_from_slice(data)).await?;
+                let written = self.file(handle)?.write_at(offset, Bytes::copy_from_slice(data)).await;
+                if written.is_err() {
+                    self.discard_upload(handle).await;
+                }
+                written?;
             }
             Request::Sync { handle } => self.file(handle)?.sync().await?,
             Request::SetStat { path, set } => files.set_attributes(self.tree, path, set).await?,

@@ -170,6 +170,16 @@ async fn a_session_that_breaks_off_leaves_the_old_file() {
 }
 
 #[tokio::test]
+async fn a_failed_write_leaves_the_old_file() {
+    let files = Arc::new(MemoryFiles::default());
+    let (mut client, handle) = overwriting(&files).await;
+    assert_ne!(client.call(6, &[handle.clone(), long(1 << 30), text("no space")]).await.code(), 0);
+    assert_ne!(client.call(4, &[handle]).await.code(), 0);
+    assert_eq!(files.content("/a").unwrap(), b"old content");
+    assert_eq!(entries(&files).await, 1);
+}
+
+#[tokio::test]
 async fn an_overwritten_file_behaves_as_in_a_file_system() {
     let files = Arc::new(MemoryFiles::default());
     let (mut client, handle) = overwriting(&files).await;

@@ -69,6 +69,15 @@ impl Session {
         }
     }
 
+    /// Abandons the upload of a handle, if it has one. Clients close a file after a failed write, too, and that must not
+    /// replace the old content.
+    pub(crate) async fn discard_upload(&mut self, handle: u32) {
+        if let Some(pending) = self.uploads.remove(&handle) {
+            self.handles.remove(&handle);
+            pending.upload.discard().await;
+        }
+    }
+
     /// Removes what the client has not completed.
     pub(crate) async fn discard_uploads(&mut self) {
         for pending in std::mem::take(&mut self.uploads).into_values() {
