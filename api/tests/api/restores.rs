@@ -298,6 +298,21 @@ async fn a_copy_gets_copies_of_its_volumes() {
 }
 
 #[tokio::test]
+async fn a_refresh_spares_a_volume_that_the_user_has_copied() {
+    let world = database().await;
+    let client = world.client();
+    let copy = json!({"name": "trial", "source": {"type": "copy", "source": "db", "refresh": true}});
+    client.done(client.post(INSTANCES, copy.clone()).await).await;
+    let mine = json!({"name": "mine", "source": {"type": "copy", "pool": "default", "name": "pgdata"}});
+    client.done(client.post(VOLUMES, mine).await).await;
+    client.patch("/1.0/instances/trial", json!({"devices": {"mine": mount("mine")}})).await.ok();
+    let jobs = || world.state().volumes.values().find(|volume| volume.name.as_str() == "mine").unwrap().job.number;
+    let before = jobs();
+    client.done(client.post(INSTANCES, copy).await).await;
+    assert_eq!(jobs(), before);
+}
+
+#[tokio::test]
 async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     const COPY: &str = "/1.0/instances/trial";
     let world = database().await;

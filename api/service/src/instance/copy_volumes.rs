@@ -131,6 +131,8 @@ impl VolumeCopies {
             origin: volume::Origin::Copy(Box::new(copy)),
             description: source.description.clone(),
             owner: self.owner(call, instance, source)?,
+            // By this, a refresh of the instance tells its volumes from those that a user has copied.
+            created_at: instance.created_at,
             ..blank
         };
         let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
@@ -278,7 +280,7 @@ pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, w
     for own in view.volumes_of(copy) {
         let volume::Origin::Copy(origin) = &own.origin else { continue };
         let Some(original) = originals.iter().find(|original| original.id == origin.source) else { continue };
-        if view.instances_with(own).any(|user| user.id != copy.id) {
+        if own.created_at != copy.created_at || view.instances_with(own).any(|user| user.id != copy.id) {
             continue;
         }
         let member = |volume: &CustomVolume| view.members.get(&volume.owner).map(|member| member.name.to_string());

@@ -77,6 +77,10 @@ impl ReceiveRequest {
 
     /// Returns the snapshots that are missing here, and those that only the copy here has.
     fn choose(&self, call: &Call, offered: Vec<Offered>) -> Result<Chosen, Error> {
+        // A sender whose source is a snapshot also offers none, and that must not delete those of the copy.
+        if offered.is_empty() {
+            return Ok(Chosen { names: Vec::new(), records: Vec::new(), obsolete: Vec::new() });
+        }
         let held = self.old.iter().flat_map(|old| call.view.snapshots_of_any(old.id));
         let (missing, obsolete) = compare_snapshots(offered, held, self.exclude_older);
         let records = missing.iter().map(record).collect::<Result<_, _>>()?;
