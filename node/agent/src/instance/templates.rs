@@ -21,14 +21,13 @@ mod pongo;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use basalt_driver::{Guest, GuestSpec};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::{Command, InstanceId, StateView, cloud_init, keys};
 use basalt_port::PortError;
-use basalt_port::files::{FileError, Files, OpenFile, OpenOptions, Tree};
+use basalt_port::files::{FileError, Files, OpenOptions, Tree};
 use basalt_port::parts::{ImageParts, MAX_TEMPLATE};
 use basalt_types::image_metadata::ImageTemplate;
 use bytes::Bytes;
@@ -91,10 +90,15 @@ pub(super) async fn render(
         let made = subject.rendered(&source).map_err(failed)?;
         match instance.spec.kind {
             Kind::Container => {
-                let file = write(&files, guest, Path::new(path), made).await.map_err(failed)?;
                 // Only the files of `start` are rendered again after a power failure.
-                if *trigger != "start" || template.create_only {
-                    file.sync().await.map_err(|error| failed(error.to_string()))?;
+                let needs_sync = *trigger != "start" || template.create_only;
+                match write(&files, guest, Path::new(path), made, needs_sync).await {
+                    Ok(()) => {}
+                    // Its user has made it immutable, and could not undo that in a container that does not start.
+                    Err(FileError::Permission) => {
+                        tracing::warn!(instance = %instance.name, path, "skipping the template of a protected file");
+                    }
+                    Err(error) => return Err(failed(error.to_string())),
                 }
             }
             Kind::VirtualMachine => drop(offered.insert(template.template.clone(), made)),
@@ -226,18 +230,24 @@ async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, Str
     }
 }
 
-async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) -> Result<Arc<dyn OpenFile>, String> {
+async fn write(
+    files: &NodeFiles,
+    guest: Tree,
+    path: &Path,
+    content: Vec<u8>,
+    needs_sync: bool,
+) -> Result<(), FileError> {
     let parents: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_owned).collect();
     for directory in parents.iter().rev().filter(|f| *f != Path::new("/")) {
         match files.mkdir(guest, directory, 0o755).await {
             Ok(()) | Err(FileError::Exists) => {}
-            Err(error) => return Err(format!("{}: {error}", directory.display())),
+            Err(error) => return Err(FileError::Other(format!("{}: {error}", directory.display()))),
         }
     }
     let how = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
-    let file = files.open(guest, path, how).await.map_err(|error| error.to_string())?;
-    file.write_at(0, Bytes::from(content)).await.map_err(|error| error.to_string())?;
-    Ok(file)
+    let file = files.open(guest, path, how).await?;
+    file.write_at(0, Bytes::from(content)).await?;
+    if needs_sync { file.sync().await } else { Ok(()) }
 }
 
 /// Notes in the volume's directory that [`render`] needs in addition to the API's own port.
