@@ -11,7 +11,7 @@ const MODULES: &[(&str, &str, &str)] = &[
     ("veth", ERROR, "containers have no network"),
     ("nf_tables", ERROR, "networks have no NAT and no firewall"),
     ("vxlan", WARNING, "networks cannot span members without OVN"),
-    ("br_netfilter", NOTE, "ACLs of interfaces do not work on bridges"),
+    ("br_netfilter", WARNING, "guests with ACLs or in restricted projects do not start on bridges"),
     ("vhost_net", NOTE, "the networks of VMs are slower"),
 ];
 

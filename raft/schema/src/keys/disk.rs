@@ -61,7 +61,7 @@ table! {
         "VMs: maximum size of the saved memory, which is compressed. Root disk only.", live,
         since(LEVEL_9);
     SOURCE: OptionalKey<String> = "source", LINE, "",
-        "Path on the member: a directory, a block device, a file (containers), or a disk image (virtual \
+        "Path on the member: a directory, a file (containers), or a block device or disk image (virtual \
          machines). With a pool: the name of a storage volume, optionally with a path in it (VOLUME/PATH). With \
          cloud-init:config, a VM gets a CD with the cloud-init data; with agent:config, a CD with its agent.",
         checked_since(LEVEL_9);
