@@ -42,8 +42,9 @@ async fn a_group_is_not_captured_across_a_shutdown() {
         node.change(id, &[("data", DATA)]).await;
         start(&node, id).await;
         node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
-        // The copy must last until the shutdown below gets its turn.
+        // The last pass must take until the shutdown below gets its turn, so this file keeps changing.
         std::fs::write(node.root(id).join("large"), vec![1; 16 << 20]).unwrap();
+        let large = std::fs::File::open(node.root(id).join("large")).unwrap();
         let mut wanted = [id.into(), data].map(|volume| (volume, RoundState::new_id()));
         wanted.sort();
         let capture = async {
@@ -56,6 +57,7 @@ async fn a_group_is_not_captured_across_a_shutdown() {
         };
         let shutdown = async {
             while state(&node.host, id) != State::Frozen {
+                large.set_modified(std::time::SystemTime::now()).unwrap();
                 tokio::task::yield_now().await;
             }
             node.host.kill(id).unwrap();

@@ -18,6 +18,9 @@ pub(super) enum Links {
 /// Compares the files of an instance with the tree that the release stored.
 pub(super) fn has_files(api: &Api, instance: &str, tree: &Path, links: Links) {
     let mut targets = BTreeSet::new();
+    let devices = api.get(&format!("/1.0/instances/{instance}")).unwrap()["expanded_devices"].clone();
+    let disks = devices.as_object().unwrap().values().filter(|device| device["type"] == "disk");
+    let mount_points: Vec<&Path> = disks.filter_map(|disk| disk["path"].as_str()).map(Path::new).collect();
     let get = |path: &Path| {
         let url = format!("/1.0/instances/{instance}/files?path=/{}", path.display());
         api.call("GET", &url, &Value::Null).unwrap()
@@ -29,6 +32,10 @@ pub(super) fn has_files(api: &Api, instance: &str, tree: &Path, links: Links) {
             let name = entry.unwrap().file_name();
             let path = directory.join(&name);
             names.push(name.into_string().unwrap());
+            // What is there belongs to another disk.
+            if mount_points.contains(&Path::new("/").join(&path).as_path()) {
+                continue;
+            }
             if tree.join(&path).symlink_metadata().unwrap().is_dir() {
                 directories.push(path.clone());
             }

@@ -36,6 +36,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("/warnings", "inspect", "cluster"),
     ("/doctor", "inspect", ""),
     ("/support-bundle", "cluster", ""),
+    // The member connects to a server that the caller names.
+    ("/remote-images", "edit", ""),
     ("/network-acls/{name}/log", "inspect", ""),
     ("/network-zones", "view", "cluster"),
     ("/backup-targets/{name}/backups$", "view", "cluster"),
