@@ -75,6 +75,8 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list_remote(call: HttpCall) -> Reply {
+    // A caller without the right in this project is refused before its parameters are checked.
+    call.project()?;
     let server = call.query("server").ok_or_else(|| Error::invalid("server", "is missing"))?;
     reply::sync(catalog::list(&call, server).await?)
 }
