@@ -77,7 +77,10 @@ fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
     };
     let is_known = offer.snapshots.len() == offer.names.len();
     let at = |number: usize| {
-        let snapshot = offer.snapshots.get(number).filter(|_| is_known)?;
+        if !is_known {
+            return None;
+        }
+        let snapshot = offer.snapshots.get(number)?;
         snapshot.created_micros.or(snapshot.created.map(micros))
     };
     let all = offer.names.iter().enumerate().map(|(number, name)| {

@@ -178,7 +178,8 @@ struct Rest {
 #[async_trait]
 impl IncomingVolume for Rest {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, incoming_volumes) = (self.id, Arc::clone(&self.backups.incoming_volumes));
+        let id = self.id;
+        let incoming_volumes = Arc::clone(&self.backups.incoming_volumes);
         incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
