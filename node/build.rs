@@ -17,4 +17,8 @@ fn main() {
         // Packed relocations need glibc 2.36, which Debian 12 has.
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all,-z,pack-relative-relocs");
     }
+    if is("OPT_LEVEL", "0") {
+        // The test `file_calls` reads the call graph from them.
+        println!("cargo::rustc-link-arg-bins=-Wl,--emit-relocs");
+    }
 }

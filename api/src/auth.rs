@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use basalt_auth::{login, token as api_token};
 use basalt_model::StateView;
+use basalt_runtime::block_in_place;
 use basalt_service::identity::{Identity, PeerCertificate, Protocol, Trust, check_certificate, granted, seen};
 use basalt_service::token;
 use http::HeaderMap;
@@ -41,7 +42,7 @@ pub enum Origin {
 impl Origin {
     /// Returns the origin of a caller on the unix socket. Reads files to find the user name.
     pub(crate) fn unix(uid: u32) -> Self {
-        let user = nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid)).ok().flatten();
+        let user = block_in_place(|| nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid))).ok().flatten();
         Origin::Unix { user: user.map_or_else(|| uid.to_string(), |u| u.name).into() }
     }
 }

@@ -17,6 +17,7 @@ use basalt_model::InstanceId;
 use basalt_model::instance::{Instance, Kind};
 use basalt_pools::Pools;
 use basalt_port::Downtime;
+use basalt_runtime::{block_in_place, fs};
 
 use crate::context::Context;
 use crate::state::{Downtimes, Timeline};
@@ -101,19 +102,19 @@ pub fn stopped(pools: &Pools, instance: &Instance, took: Duration) {
 
 /// Returns what is known of the guest.
 pub fn known(pools: &Pools, id: InstanceId) -> Downtime {
-    let text = std::fs::read(directory(pools).join(id.to_string())).unwrap_or_default();
+    let text = fs::read(directory(pools).join(id.to_string())).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
 /// Forgets a guest that is not here any more.
 pub fn remove(pools: &Pools, id: InstanceId) {
     // There may be none.
-    let _ = std::fs::remove_file(directory(pools).join(id.to_string()));
+    let _ = fs::remove_file(directory(pools).join(id.to_string()));
 }
 
 fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
     let (directory, text) = (directory(pools), serde_json::to_vec(&known).unwrap_or_default());
-    let kept = std::fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
+    let kept = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
     if let Err(error) = kept {
         tracing::debug!(instance = %id, %error, "cannot record its stop and start times");
     }
@@ -122,8 +123,10 @@ fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
 /// Writes over the old text, with blanks to a fixed length. A file that is truncated instead waits for its last write, and
 /// ext4 then sends it to the disk at once: the start of a guest would wait for both.
 fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
-    text.resize(text.len().max(LENGTH), b' ');
-    File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
+    block_in_place(|| {
+        text.resize(text.len().max(LENGTH), b' ');
+        File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
+    })
 }
 
 fn directory(pools: &Pools) -> PathBuf {

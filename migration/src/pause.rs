@@ -15,7 +15,7 @@ use basalt_model::instance::{Instance, Intent, Kind};
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::{VolumeGuard, layout};
-use basalt_runtime::{OnExit, ignore_missing};
+use basalt_runtime::{OnExit, fs, ignore_missing};
 use basalt_step::StepError;
 use basalt_storage::{Draft, Progress, Recurrence, Store};
 
@@ -264,7 +264,7 @@ pub async fn thaw_containers(ctx: &Context) {
 }
 
 fn marked(ctx: &Context) -> Vec<InstanceId> {
-    let notes = std::fs::read_dir(directory(ctx)).into_iter().flatten().flatten();
+    let notes = fs::read_dir(directory(ctx)).into_iter().flatten().flatten();
     notes.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
 }
 
@@ -279,7 +279,7 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
         return Ok(false);
     }
     let (directory, name) = (directory(ctx), guest.id.to_string());
-    let noted = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(directory.join(name), ""));
+    let noted = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
     noted.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
     match driver.pause(guest.id).await {
         // It has ended meanwhile.
@@ -304,7 +304,7 @@ async fn resume(ctx: &Context, id: InstanceId) {
         tracing::error!(instance = %id, %error, "cannot resume the guest after a snapshot: start it");
         return;
     }
-    if let Err(error) = ignore_missing(std::fs::remove_file(directory(ctx).join(id.to_string()))) {
+    if let Err(error) = ignore_missing(fs::remove_file(directory(ctx).join(id.to_string()))) {
         tracing::warn!(instance = %id, %error, "cannot remove the guest's pause marker");
     }
 }

@@ -30,7 +30,7 @@ use basalt_ovn::topology;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::PortError;
 use basalt_port::diagnostics::{Bound, Checked, HostDiagnostics, Question, Seen};
-use basalt_runtime::{CommandRunner, chain};
+use basalt_runtime::{CommandRunner, chain, fs};
 use basalt_types::diagnosis::{Finding, Host, Trace};
 pub use connections::OvnConnections;
 use tokio::time::timeout;
@@ -119,7 +119,7 @@ impl HostDiagnostics for Diagnostics {
     }
 
     async fn traces(&self) -> bool {
-        let there = |directory: &str| std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM).exists();
+        let there = |directory: &str| fs::exists(std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM));
         self.looks().await && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(there)
     }
 

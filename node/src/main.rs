@@ -104,7 +104,8 @@ fn start() -> anyhow::Result<()> {
 /// Prints the checks of this host, and fails if they have found errors.
 fn doctor(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let checkup = runtime.block_on(Box::pin(basalt_node::doctor(config)))?;
+    let scratch = tempfile::tempdir()?;
+    let checkup = runtime.block_on(Box::pin(basalt_node::doctor(config, scratch.path())))?;
     // A check may hang on a disk.
     runtime.shutdown_background();
     std::io::stdout().write_all(checkup.text().as_bytes())?;

@@ -2,6 +2,7 @@
 
 mod agent;
 mod check_config;
+mod file_calls;
 mod files;
 mod metrics;
 mod network;

@@ -12,7 +12,7 @@ mod monitor;
 mod propose;
 mod removal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,8 +21,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::{ClusterCommand, Init};
 use basalt_model::port::Standing;
-use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_model::{Applied, Cluster, Command, Fingerprint, NodeId, ProposeError, ReadError, StateView, Version};
+use basalt_runtime::{OnExit, Supervisor, block_in_place};
 use futures_util::future::BoxFuture;
 use openraft::impls::BasicNode;
 use tokio::sync::watch;
@@ -55,6 +55,8 @@ pub struct RaftCluster {
     changing: tokio::sync::Mutex<()>,
     /// The identity, if a rotation of the CA has changed it since the start.
     rotated: arc_swap::ArcSwapOption<NodeIdentity>,
+    /// The certificates that the members had before that rotation.
+    former_certificates: arc_swap::ArcSwap<BTreeSet<Fingerprint>>,
 }
 
 #[derive(Debug)]
@@ -76,7 +78,8 @@ impl RaftCluster {
         registry: &prometheus::Registry,
     ) -> Result<Arc<Self>, Error> {
         let dir = &options.raft_dir;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
+        block_in_place(|| DirBuilder::new().recursive(true).mode(0o700).create(dir))
+            .map_err(Error::io("create", dir))?;
         let lock = lock(dir)?;
         let identity = NodeIdentity::load(&options.identity_dir)?;
         let cluster = Arc::new(RaftCluster {
@@ -88,6 +91,7 @@ impl RaftCluster {
             running: watch::Sender::default(),
             changing: tokio::sync::Mutex::default(),
             rotated: arc_swap::ArcSwapOption::empty(),
+            former_certificates: arc_swap::ArcSwap::default(),
             options,
         });
         if let Some(identity) = identity {
@@ -168,10 +172,18 @@ impl RaftCluster {
         let stored = basalt_runtime::spawn_blocking("store the identity", store).await;
         let identity = stored.map_err(|panicked| Error::Engine(panicked.to_string()))??;
         self.rotated.store(Some(Arc::new(identity)));
+        let certificates = self.current().members.values().map(|member| member.certificate.clone()).collect();
+        self.former_certificates.store(Arc::new(certificates));
         if let Ok(core) = self.core() {
-            core.dialer.identify(&tls);
+            core.dialer.identify(&tls).await;
         }
         Ok(())
+    }
+
+    /// Whether a member had this certificate before a rotation of the CA. It is no cause for alarm on a connection that
+    /// outlasts the rotation: the member reconnects when it is refused.
+    pub fn is_former_certificate(&self, fingerprint: &Fingerprint) -> bool {
+        self.former_certificates.load().contains(fingerprint)
     }
 
     /// Changes when a leader is found, lost or replaced.
@@ -333,21 +345,23 @@ impl Cluster for RaftCluster {
 
 /// Locks the directory: two writers would destroy the log.
 pub(crate) fn lock(dir: &std::path::Path) -> Result<File, Error> {
-    let path = dir.join("lock");
-    let file =
-        File::options().write(true).create(true).truncate(false).open(&path).map_err(Error::io("open", &path))?;
-    let begun = std::time::Instant::now();
-    loop {
-        match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => return Ok(file),
-            // A program that is killed while it spawns a child leaves, for a moment, a child that holds its files.
-            Err(rustix::io::Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(20));
+    block_in_place(|| {
+        let path = dir.join("lock");
+        let file =
+            File::options().write(true).create(true).truncate(false).open(&path).map_err(Error::io("open", &path))?;
+        let begun = std::time::Instant::now();
+        loop {
+            match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => return Ok(file),
+                // A program that is killed while it spawns a child leaves, for a moment, a child that holds its files.
+                Err(rustix::io::Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                Err(rustix::io::Errno::WOULDBLOCK) => return Err(Error::InUse(dir.to_owned())),
+                Err(errno) => return Err(Error::io("lock", &path)(errno.into())),
             }
-            Err(rustix::io::Errno::WOULDBLOCK) => return Err(Error::InUse(dir.to_owned())),
-            Err(errno) => return Err(Error::io("lock", &path)(errno.into())),
         }
-    }
+    })
 }
 
 #[cfg(test)]

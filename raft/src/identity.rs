@@ -4,13 +4,13 @@
 //! an identity is uninitialized, whatever other files it has. A rotation of the CA changes the key and the certificates
 //! together, so from then on one file holds them.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use basalt_model::NodeId;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -81,22 +81,24 @@ impl NodeIdentity {
 
     /// Writes the identity. The file with the ids, which makes it valid, is written last and atomically.
     pub fn store(&self, dir: &Path) -> Result<(), Error> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
-        if self.next.is_some() {
-            self.replace(dir)?;
-        } else {
-            remove(&dir.join(ROTATED))?;
-            for (name, text) in [(KEY, &self.key), (CERTIFICATE, &self.certificate), (CA, &self.ca_certificate)] {
-                write_private(&dir.join(name), text.as_bytes())?;
+        block_in_place(|| {
+            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
+            if self.next.is_some() {
+                self.replace(dir)?;
+            } else {
+                remove(&dir.join(ROTATED))?;
+                for (name, text) in [(KEY, &self.key), (CERTIFICATE, &self.certificate), (CA, &self.ca_certificate)] {
+                    write_private(&dir.join(name), text.as_bytes())?;
+                }
             }
-        }
-        let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
-            .expect("numbers and strings can be serialised as JSON");
-        let temporary = dir.join("identity.new");
-        write_private(&temporary, ids.as_bytes())?;
-        sync_dir(dir)?;
-        fs::rename(&temporary, dir.join(IDS)).map_err(Error::io("rename", &temporary))?;
-        sync_dir(dir)
+            let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
+                .expect("numbers and strings can be serialised as JSON");
+            let temporary = dir.join("identity.new");
+            write_private(&temporary, ids.as_bytes())?;
+            sync_dir(dir)?;
+            fs::rename(&temporary, dir.join(IDS)).map_err(Error::io("rename", &temporary))?;
+            sync_dir(dir)
+        })
     }
 
     /// Replaces the key and the certificates atomically.

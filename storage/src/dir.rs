@@ -46,7 +46,7 @@ use std::sync::atomic::AtomicU64;
 
 use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName, keys};
-use basalt_runtime::{CommandRunner, spawn_blocking};
+use basalt_runtime::{CommandRunner, block_in_place, fs, spawn_blocking};
 
 use self::draft::RegularDrafts;
 use self::layers::ChainLocks;
@@ -117,7 +117,7 @@ pub(crate) async fn remove(
     let directory = base.own.then(|| base.path.clone());
     match (remove_from(host, name, base).await?, directory) {
         (true, Some(directory)) => {
-            std::fs::remove_dir(directory).map_err(|error| Error::io(format!("pool {name}"), "remove", error))
+            fs::remove_dir(directory).map_err(|error| Error::io(format!("pool {name}"), "remove", error))
         }
         (true, None) | (false, _) => Ok(()),
     }
@@ -146,7 +146,7 @@ fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) 
 
 /// The pools in a state directory, each with the name of the member under which it was created.
 pub(crate) fn found(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>> {
-    let pools = match std::fs::read_dir(state_dir.join("storage-pools")) {
+    let pools = match fs::read_dir(state_dir.join("storage-pools")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
@@ -216,7 +216,7 @@ fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error>
 
 /// An entry of a directory that is not expected there. `lost+found` is in each new ext4.
 fn strange_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result<Option<OsString>> {
-    let entries = match std::fs::read_dir(directory) {
+    let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,
     };
@@ -242,7 +242,7 @@ fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result
         return Err(Error::invalid(place, format!("{} belongs to another pool", base.display())));
     }
     // Even without a stamp, as somebody may have removed it.
-    let volumes = match std::fs::read_dir(base.join("instances")) {
+    let volumes = match fs::read_dir(base.join("instances")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         volumes => volumes.map_err(failed)?.next().is_some(),
     };
@@ -269,9 +269,11 @@ fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result
 
 /// Creates a directory with its parents; an existing one keeps its owner and gets the mode.
 pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
-    use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-    std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
+    block_in_place(|| {
+        use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+        std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path)?;
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
+    })
 }
 
 /// A pool in a directory. See the module's head for the layout.

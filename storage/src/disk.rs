@@ -17,6 +17,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::{block_in_place, fs};
 use rustix::fs::FlockOperation;
 
 use crate::copy::next_data;
@@ -55,16 +56,18 @@ pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Att
 
 /// The directory for the engine's small files.
 pub fn state(directory: &Path) -> io::Result<PathBuf> {
-    let state = directory.join(STATE);
-    match std::fs::DirBuilder::new().mode(0o700).create(&state) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        Ok(()) | Err(_) => Ok(state),
-    }
+    block_in_place(|| {
+        let state = directory.join(STATE);
+        match std::fs::DirBuilder::new().mode(0o700).create(&state) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            Ok(()) | Err(_) => Ok(state),
+        }
+    })
 }
 
 /// Whether the volume has its disk elsewhere: its directory holds neither a disk nor a tree.
 pub fn is_elsewhere(directory: &Path) -> io::Result<bool> {
-    Ok(find(directory)?.0 == Content::Files && !directory.join(ROOTFS).try_exists()?)
+    Ok(find(directory)?.0 == Content::Files && !fs::try_exists(directory.join(ROOTFS))?)
 }
 
 /// The raw disk or ISO image of a volume: a file, or a block device, whose length is only found by seeking to its end.
@@ -127,7 +130,7 @@ pub(crate) const IMAGES: [&str; 2] = [DISK, ISO];
 /// What a directory holds, and the size of its disk or ISO image.
 fn find(directory: &Path) -> io::Result<(Content, u64)> {
     for (content, name) in [(Content::Block, DISK), (Content::Iso, ISO)] {
-        match std::fs::symlink_metadata(directory.join(name)) {
+        match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => return Ok((content, found?.len())),
         }
@@ -151,7 +154,7 @@ pub fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Er
 /// Refuses a directory in which the host would follow a link. `origin` is named in errors.
 pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     for (name, is_directory) in OPENED {
-        match std::fs::symlink_metadata(directory.join(name)) {
+        match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(directory, error)),
             Ok(found) if (is_directory && found.is_dir()) || (!is_directory && found.is_file()) => {}
@@ -206,36 +209,40 @@ pub fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) -> Resu
 
 /// Gives a disk or ISO image under construction this size, which may be smaller. Its content is not adapted.
 pub fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
-    let work = || -> io::Result<()> {
-        let (content, _) = find(directory)?;
-        let (Some(name), Some(size)) = (file_of(content), size) else { return Ok(()) };
-        let size = if content == Content::Block { rounded(size) } else { size };
-        File::options().write(true).open(directory.join(name))?.set_len(size)
-    };
-    work().map_err(|error| failed(directory, error))
+    block_in_place(|| {
+        let work = || -> io::Result<()> {
+            let (content, _) = find(directory)?;
+            let (Some(name), Some(size)) = (file_of(content), size) else { return Ok(()) };
+            let size = if content == Content::Block { rounded(size) } else { size };
+            File::options().write(true).open(directory.join(name))?.set_len(size)
+        };
+        work().map_err(|error| failed(directory, error))
+    })
 }
 
 /// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
 pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
-    if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
-        let why = format!("an ISO image has a fixed size of {found} bytes");
-        return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
-    }
-    let size = rounded(size);
-    let work = || -> io::Result<Option<u64>> {
-        let disk = File::options().read(true).write(true).open(directory.join(DISK))?;
-        let found = disk.metadata()?.len();
-        if size < found {
-            return Ok(Some(found));
+    block_in_place(|| {
+        if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
+            let why = format!("an ISO image has a fixed size of {found} bytes");
+            return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
         }
-        disk.set_len(size)?;
-        has_grown(&disk, size)?;
-        Ok(None)
-    };
-    match work().map_err(|error| failed(directory, error))? {
-        None => Ok(()),
-        Some(found) => Err(cannot_shrink(found, size)),
-    }
+        let size = rounded(size);
+        let work = || -> io::Result<Option<u64>> {
+            let disk = File::options().read(true).write(true).open(directory.join(DISK))?;
+            let found = disk.metadata()?.len();
+            if size < found {
+                return Ok(Some(found));
+            }
+            disk.set_len(size)?;
+            has_grown(&disk, size)?;
+            Ok(None)
+        };
+        match work().map_err(|error| failed(directory, error))? {
+            None => Ok(()),
+            Some(found) => Err(cannot_shrink(found, size)),
+        }
+    })
 }
 
 /// Moves what belongs to the end of a disk that has grown to this size.

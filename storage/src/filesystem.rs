@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use basalt_runtime::block_in_place;
 use rustix::fs;
 
 use crate::Space;
@@ -28,7 +29,7 @@ const BTRFS_MAGIC: u64 = 0x9123_683E;
 pub fn idmap_mounts(path: &Path) -> io::Result<bool> {
     let magic = magic(path)?;
     if magic == ZFS_MAGIC {
-        let version = std::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
+        let version = basalt_runtime::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
         return Ok(leading_version(&version).is_some_and(|found| found >= (2, 2)) && kernel()? >= (5, 12));
     }
     let since = IDMAP_SINCE.iter().find(|(known, _)| *known == magic).map(|(_, since)| *since);
@@ -55,12 +56,12 @@ pub(crate) fn suits_direct_io(path: &Path) -> io::Result<bool> {
 }
 
 fn magic(path: &Path) -> io::Result<u64> {
-    Ok(u64::try_from(fs::statfs(path)?.f_type).unwrap_or(0))
+    block_in_place(|| Ok(u64::try_from(fs::statfs(path)?.f_type).unwrap_or(0)))
 }
 
 /// Version of the kernel.
 pub(crate) fn kernel() -> io::Result<(u32, u32)> {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    let release = basalt_runtime::fs::read_to_string("/proc/sys/kernel/osrelease")?;
     leading_version(&release).ok_or_else(|| io::Error::other(format!("kernel release {release:?} is not a version")))
 }
 
@@ -104,12 +105,14 @@ pub fn now() -> i64 {
 
 /// Whether `path` is the root of a mount: it and its parent are on different devices.
 pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
-    let here = match fs::lstat(path) {
-        Err(rustix::io::Errno::NOENT) => return Ok(false),
-        other => other?,
-    };
-    let parent = fs::lstat(path.parent().unwrap_or(path))?;
-    Ok(here.st_dev != parent.st_dev)
+    block_in_place(|| {
+        let here = match fs::lstat(path) {
+            Err(rustix::io::Errno::NOENT) => return Ok(false),
+            other => other?,
+        };
+        let parent = fs::lstat(path.parent().unwrap_or(path))?;
+        Ok(here.st_dev != parent.st_dev)
+    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{PoolName, keys};
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{block_in_place, spawn_blocking};
 
 use crate::image::reserve;
 use crate::{Error, filesystem};
@@ -53,14 +53,16 @@ pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
 
 /// Makes an empty file of this size, or of the default one. A file that is there is emptied.
 pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(path);
-    let size = match size {
-        Some(size) => size,
-        None => default_size(filesystem::free(directory)?, reserve::spare_blocking(directory)?),
-    };
-    let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
-    file.set_len(size)?;
-    file.sync_all()
+    block_in_place(|| {
+        let directory = path.parent().unwrap_or(path);
+        let size = match size {
+            Some(size) => size,
+            None => default_size(filesystem::free(directory)?, reserve::spare_blocking(directory)?),
+        };
+        let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
+        file.set_len(size)?;
+        file.sync_all()
+    })
 }
 
 /// Enlarges the file of a pool that is in use. It never gets shorter: that would cut off the end of the file system in it.
@@ -71,14 +73,14 @@ pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error
         }
         _ => Error::io(pool, "enlarge file", error),
     };
-    let file = File::options().write(true).open(path).map_err(failed)?;
-    let length = file.metadata().map_err(failed)?.len();
+    let file = block_in_place(|| File::options().write(true).open(path)).map_err(failed)?;
+    let length = block_in_place(|| file.metadata()).map_err(failed)?.len();
     if size < length {
         let why =
             format!("size must be at least {}MiB, its current size: a pool can only grow", length.div_ceil(1 << 20));
         return Err(Error::invalid(pool, why));
     }
-    file.set_len(size).map_err(failed)?;
+    block_in_place(|| file.set_len(size)).map_err(failed)?;
     // The file system must not be larger than its file after a crash.
     spawn_blocking("sync loop file", move || file.sync_all()).await?.map_err(failed)
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::PoolName;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 
 use crate::confined::Tree;
 use crate::{Error, StorageHost};
@@ -40,7 +40,7 @@ impl Memory {
 
     /// Whether a pool was made at this place.
     pub(crate) fn is_made(&self) -> io::Result<bool> {
-        match std::fs::read(self.directory.join(&self.name)) {
+        match fs::read(self.directory.join(&self.name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             found => Ok(found? == self.stored.as_os_str().as_encoded_bytes()),
         }
@@ -61,28 +61,30 @@ impl Memory {
 
     /// Remembers the place of a complete pool.
     pub(crate) fn keep(&self) -> Result<(), Error> {
-        let keep = || -> io::Result<()> {
-            if self.is_made()? {
-                return Ok(());
-            }
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-            let directory = Tree::open(&self.directory)?;
-            directory.replace(&self.name, self.stored.as_os_str().as_encoded_bytes(), 0o600)?;
-            directory.sync()
-        };
-        keep().map_err(|error| Error::io(&self.pool, "remember its place", error))
+        block_in_place(|| {
+            let keep = || -> io::Result<()> {
+                if self.is_made()? {
+                    return Ok(());
+                }
+                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+                let directory = Tree::open(&self.directory)?;
+                directory.replace(&self.name, self.stored.as_os_str().as_encoded_bytes(), 0o600)?;
+                directory.sync()
+            };
+            keep().map_err(|error| Error::io(&self.pool, "remember its place", error))
+        })
     }
 
     /// Forgets a pool that is about to be removed.
     pub(crate) fn forget(&self) -> Result<(), Error> {
-        ignore_missing(std::fs::remove_file(self.directory.join(&self.name)))
+        ignore_missing(fs::remove_file(self.directory.join(&self.name)))
             .map_err(|error| Error::io(&self.pool, "forget its place", error))
     }
 }
 
 /// Whether the data of a pool is not in its directory: that is where its disk is mounted.
 pub(crate) fn is_mounted_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
-    match std::fs::read(state_dir.join(DIRECTORY).join(name(pool))) {
+    match fs::read(state_dir.join(DIRECTORY).join(name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
     }

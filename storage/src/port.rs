@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
+use basalt_runtime::fs;
 
 use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
@@ -49,7 +50,7 @@ impl Store {
     pub async fn has_layers(&self, id: VolumeId) -> bool {
         let Ok(Some(Attached::Device { disk, .. })) = self.volumes.open(id).await else { return false };
         // A link may lead to shared storage that hangs.
-        disk.symlink_metadata().is_ok_and(|found| found.is_dir())
+        fs::symlink_metadata(&disk).is_ok_and(|found| found.is_dir())
     }
 
     /// The smallest size that [`Volumes::resize`] accepts for a volume. `None` if it is missing, or cannot be limited.

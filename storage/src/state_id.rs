@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::MemberName;
+use basalt_runtime::{block_in_place, fs};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
@@ -23,7 +24,7 @@ const FILE: &str = "storage-id";
 pub(crate) fn identify(state_dir: &Path) -> io::Result<MemberName> {
     if let Some(KnownName { name, certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
-        if certain && !state_dir.join(FILE).try_exists()? {
+        if certain && !fs::try_exists(state_dir.join(FILE))? {
             store_name(state_dir, &name)?;
         }
         return Ok(name);
@@ -43,17 +44,19 @@ pub(crate) fn is_copy(state_dir: &Path, other: &Path, name: &MemberName) -> io::
 
 /// Whether a `basaltd` runs with this state directory: it keeps its pid file locked.
 pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
-    let file = match File::open(state_dir.join("basaltd.pid")) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return Ok(false);
+    block_in_place(|| {
+        let file = match File::open(state_dir.join("basaltd.pid")) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                return Ok(false);
+            }
+            other => other?,
+        };
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(false),
+            Err(Errno::WOULDBLOCK) => Ok(true),
+            Err(error) => Err(error.into()),
         }
-        other => other?,
-    };
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(false),
-        Err(Errno::WOULDBLOCK) => Ok(true),
-        Err(error) => Err(error.into()),
-    }
+    })
 }
 
 /// Whether both paths lead to the same directory, or the second one to none.
@@ -63,7 +66,7 @@ fn is_same(state_dir: &Path, other: &Path) -> io::Result<bool> {
 }
 
 fn inode(directory: &Path) -> io::Result<Option<(u64, u64)>> {
-    match std::fs::metadata(directory) {
+    match fs::metadata(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
         found => found.map(|found| Some((found.dev(), found.ino()))),
     }
@@ -77,7 +80,7 @@ struct KnownName {
 
 /// The stored name of the directory, or the one under which its pools were created.
 fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
-    match std::fs::read_to_string(state_dir.join(FILE)) {
+    match fs::read_to_string(state_dir.join(FILE)) {
         Ok(text) => return Ok(Some(KnownName { name: parse_name(text.trim())?, certain: true })),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -88,7 +91,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     // The path may have been written in two ways: the current one is preferred. A directory in use may have all its pools
     // elsewhere.
     let typed = new_name(state_dir, &digest(state_dir))?;
-    let in_use = state_dir.join("raft").try_exists()?;
+    let in_use = fs::try_exists(state_dir.join("raft"))?;
     let name = match found.first() {
         Some(first) => Some(if found.contains(&typed) { typed } else { first.clone() }),
         None => in_use.then_some(typed),
@@ -97,9 +100,11 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
 }
 
 pub(crate) fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
-    let tree = Tree::open(state_dir)?;
-    tree.replace(FILE, format!("{name}\n").as_bytes(), 0o600)?;
-    tree.sync()
+    block_in_place(|| {
+        let tree = Tree::open(state_dir)?;
+        tree.replace(FILE, format!("{name}\n").as_bytes(), 0o600)?;
+        tree.sync()
+    })
 }
 
 fn digest(state_dir: &Path) -> String {

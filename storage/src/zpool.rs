@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use basalt_model::{MemberName, PoolName};
+use basalt_runtime::fs;
 
 use crate::loop_file;
 pub(crate) use label::{labelled, name_on};
@@ -27,7 +28,7 @@ pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
 /// Names of the members under which the zpools in or linked from a state directory were created, and whether all could be
 /// read: a broken disk must not prevent the use of the other pools.
 pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
-    let disks = match std::fs::read_dir(state_dir.join("disks")) {
+    let disks = match fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), true)),
         other => other?,
     };

@@ -4,6 +4,7 @@ pub mod acl;
 pub mod address_set;
 pub mod allocation;
 pub mod balancer;
+mod dnsmasq;
 pub mod forward;
 pub mod host;
 pub mod lease;
@@ -22,6 +23,7 @@ use basalt_model::command::NetworkCommand;
 use basalt_model::network::{Network, NetworkKind, tunnel};
 use basalt_model::pending::{Object, Parts};
 use basalt_model::{Command, NetworkKey, NetworkName, ProjectName, keys, restriction};
+use basalt_runtime::fs;
 use basalt_types::network as wire;
 
 use crate::call::Call;
@@ -86,7 +88,7 @@ fn show_pending(call: &Call, id: &NetworkKey, waiting: &Parts) -> wire::Network 
 
 /// Renders a host interface that does not belong to a managed network; it is listed for reference only.
 fn show_unmanaged(name: &str) -> wire::Network {
-    let bridge = std::path::Path::new("/sys/class/net").join(name).join("bridge").exists();
+    let bridge = fs::exists(std::path::Path::new("/sys/class/net").join(name).join("bridge"));
     wire::Network {
         name: name.to_owned(),
         kind: match (name, bridge) {
@@ -226,6 +228,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let warnings = tunnel::incomplete(&config);
     let (description, project) = (body.description, id.project.clone());
     let network = Network { description, project, config, ..Network::new(id.name.clone(), kind) };
+    dnsmasq::check(&call, &network).await?;
     let added = call.propose(Command::Network(NetworkCommand::Add(network))).await?;
     let removal = Command::Network(NetworkCommand::Remove(id.clone()));
     let (of, created) = (call.clone(), id.clone());
@@ -293,6 +296,13 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     let new_values = spec::new_values(&config, &present.config);
     refuse_classless(&new_values)?;
     let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
+    if concerned {
+        call.check_network_follows(&present.id()).await?;
+    }
+    let has_new_lines = new_values.contains_key(keys::bridge::RAW_DNSMASQ.name());
+    if has_new_lines {
+        dnsmasq::check(call, &Network { config: config.clone(), ..present.clone() }).await?;
+    }
     let changed = concerned.then(|| present.id());
     let warnings = tunnel::incomplete(&config);
     let expect = call.bound_to(present.generation);
@@ -304,8 +314,8 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
         NetworkCommand::Update { name: present.id(), expect, description, config }
     };
     let updated = call.propose(Command::Network(update)).await?;
-    // Only the members can tell whether their dnsmasq takes the lines.
-    let late = if new_values.contains_key(keys::bridge::RAW_DNSMASQ.name()) {
+    // Only each member can tell whether its dnsmasq also starts with the lines.
+    let late = if has_new_lines {
         let description = present.description.clone();
         let expect = Some(present.generation.next());
         let revert = NetworkCommand::Update { name: present.id(), expect, description, config: present.config.clone() };

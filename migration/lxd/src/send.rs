@@ -11,7 +11,7 @@ use basalt_port::PortError;
 use basalt_port::migration::{Payload, PayloadKind};
 use basalt_port::remote::Notify;
 use basalt_remote::meter::Meter;
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{fs, spawn_blocking};
 use basalt_step::port_error::{error, refused};
 use basalt_storage::{Point, Store, TreeView, disk_of};
 use basalt_transfer::Sessions;
@@ -196,7 +196,7 @@ impl Source<'_> {
         files: &mut Socket,
     ) -> Result<(), PortError> {
         // Some of them are missing in an instance without an image.
-        parts.retain(|(_, path)| path.symlink_metadata().is_ok_and(|found| !found.is_symlink()));
+        parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
         let mut arguments = files::sender(features, VOLUME);
         let view = self.node.sender.cluster.view();
         if let Some(rate) = view.pools.get(&self.payload.pool).and_then(|pool| transfer_rate(&pool.config)) {

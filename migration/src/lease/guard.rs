@@ -22,7 +22,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::{Drivers, Error};
 use basalt_model::instance::StopMode;
 use basalt_model::{InstanceId, PoolName, VolumeId};
-use basalt_runtime::{CommandRunner, HostRunner, Invocation, host_info, spawn_blocking};
+use basalt_runtime::{CommandRunner, HostRunner, Invocation, fs, host_info, spawn_blocking};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -177,7 +177,7 @@ pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
 }
 
 fn read(record: &Path) -> Option<Process> {
-    serde_json::from_slice(&std::fs::read(record).ok()?).ok()
+    serde_json::from_slice(&fs::read(record).ok()?).ok()
 }
 
 /// Runs the process: executes the commands on stdin until there is nothing left to guard.
@@ -195,7 +195,7 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     }
     let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))?;
     let next = record.with_extension("new");
-    let written = std::fs::write(&next, serde_json::to_vec(&me)?).and_then(|()| std::fs::rename(&next, &record));
+    let written = fs::write(&next, serde_json::to_vec(&me)?).and_then(|()| fs::rename(&next, &record));
     if let Err(error) = written {
         // It guards all the same. The next agent cannot end it, so it ends by itself.
         tracing::error!(%error, "cannot record this process");

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use basalt_port::HostFacts;
+use basalt_runtime::fs;
 
 /// What the checks know of a host.
 #[derive(Debug, Clone)]
@@ -19,12 +20,12 @@ pub struct Host {
 
 impl Host {
     pub(crate) fn has(&self, path: &str) -> bool {
-        self.root.join(path).exists()
+        fs::exists(self.root.join(path))
     }
 
     /// Returns the content of a file; empty if it cannot be read.
     pub(crate) fn read(&self, path: &str) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.root.join(path)).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&fs::read(self.root.join(path)).unwrap_or_default()).into_owned()
     }
 
     pub(crate) fn runs_vms(&self) -> bool {

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use basalt_model::InstanceId;
 use basalt_model::instance::StopMode;
+use basalt_runtime::{block_in_place, fs};
 use tokio::sync::Notify;
 
 use crate::{Error, GuestStatus};
@@ -39,12 +40,12 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin", "/sbin"]
         .iter()
         .map(|directory| Path::new(directory).join(name))
-        .find(|path| path.is_file())
+        .find(|path| fs::is_file(path))
 }
 
 /// The host's boot id, which changes with every boot.
 pub fn boot_id() -> Result<String, Error> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     let id = id.map_err(|error| Error::Host(format!("cannot read the host's boot id: {error}")))?;
     Ok(id.trim().to_owned())
 }
@@ -52,16 +53,19 @@ pub fn boot_id() -> Result<String, Error> {
 /// Creates `STATE/<engine>`. Returns its path with symbolic links resolved, as it becomes part of names that are
 /// compared.
 pub fn create_engine_directory(state_dir: &Path, engine: &str) -> Result<PathBuf, Error> {
-    let path = state_dir.join(engine);
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(&path).and_then(|()| path.canonicalize());
-    made.map_err(|error| Error::Host(format!("cannot create {}: {error}", path.display())))
+    block_in_place(|| {
+        let path = state_dir.join(engine);
+        let made =
+            std::fs::DirBuilder::new().recursive(true).mode(0o711).create(&path).and_then(|()| path.canonicalize());
+        made.map_err(|error| Error::Host(format!("cannot create {}: {error}", path.display())))
+    })
 }
 
 /// Ids of all instances with a runtime directory in `root`.
 pub fn instances(root: &Path) -> Result<Vec<InstanceId>, Error> {
     let failed = |error: io::Error| Error::Host(format!("cannot list {}: {error}", root.display()));
     let mut ids = Vec::<InstanceId>::new();
-    for entry in std::fs::read_dir(root).map_err(failed)? {
+    for entry in fs::read_dir(root).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
         ids.extend(name.to_str().and_then(|name| name.parse::<InstanceId>().ok()));
     }
@@ -86,7 +90,7 @@ pub fn check_cgroup_prefix(prefix: String) -> Result<String, Error> {
 
 /// The host's memory in bytes; 0 if unknown.
 pub fn memory() -> u64 {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kib = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = kib.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
     kib.map_or(0, |kib| kib * 1024)

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
-use basalt_runtime::BoxError;
+use basalt_runtime::{BoxError, fs};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ impl RemoteDisk {
 
     /// Reads the description of a root disk. `None` for any other disk.
     pub fn read(disk: &Path) -> io::Result<Option<Self>> {
-        disk.ends_with(Self::FILE).then(|| Ok(serde_json::from_slice(&std::fs::read(disk)?)?)).transpose()
+        disk.ends_with(Self::FILE).then(|| Ok(serde_json::from_slice(&fs::read(disk)?)?)).transpose()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
+use basalt_runtime::block_in_place;
 use nix::fcntl::{self, OFlag};
 use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::stat::Mode;
@@ -16,13 +17,15 @@ use rustix::termios::{Winsize, tcsetwinsize};
 /// # Errors
 /// The host has no terminal left.
 pub fn open(columns: u16, rows: u16) -> io::Result<(OwnedFd, OwnedFd)> {
-    let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-    let master = posix_openpt(flags)?;
-    grantpt(&master)?;
-    unlockpt(&master)?;
-    let slave = fcntl::open(ptsname_r(&master)?.as_str(), flags, Mode::empty())?;
-    tcsetwinsize(&slave, Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 })?;
-    Ok((master.into(), slave))
+    block_in_place(|| {
+        let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+        let master = posix_openpt(flags)?;
+        grantpt(&master)?;
+        unlockpt(&master)?;
+        let slave = fcntl::open(ptsname_r(&master)?.as_str(), flags, Mode::empty())?;
+        tcsetwinsize(&slave, Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 })?;
+        Ok((master.into(), slave))
+    })
 }
 
 #[cfg(test)]

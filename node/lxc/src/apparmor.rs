@@ -4,10 +4,10 @@
 //! instead, which the agent loads. It allows nothing that the generated one denies them: that does not separate
 //! unprivileged containers by their labels either.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use basalt_driver::{Container, Error};
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, fs};
 use tokio::sync::Mutex;
 
 use crate::seccomp;
@@ -35,7 +35,7 @@ pub(crate) enum Support {
 impl Support {
     /// That of this host, which has AppArmor and its parser.
     pub(crate) fn with_parser() -> Self {
-        if Path::new(BASE).exists() { Support::Shared } else { Support::Generated }
+        if fs::exists(BASE) { Support::Shared } else { Support::Generated }
     }
 
     /// Whether a container gets the shared profile. Privileged ones need their own label, nesting needs rules that
@@ -86,8 +86,7 @@ impl Loader {
     pub(crate) async fn ensure(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
         let mut is_current = self.is_current.lock().await;
         let enforced = format!("{SHARED} (enforce)");
-        if *is_current && std::fs::read_to_string(&self.list).is_ok_and(|all| all.lines().any(|line| line == enforced))
-        {
+        if *is_current && fs::read_to_string(&self.list).is_ok_and(|all| all.lines().any(|line| line == enforced)) {
             return Ok(());
         }
         if let Err(error) = runner.run(load()).await {

@@ -16,6 +16,7 @@ use basalt_driver::{Container, DeviceFile, Error, GuestSpec};
 use basalt_model::device::FileKind;
 use basalt_model::id_map::{HostIds, IdKind};
 use basalt_model::keys::instance::SECURITY_IDMAP_SIZE;
+use basalt_runtime::block_in_place;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use rustix::io::Errno;
@@ -74,29 +75,31 @@ fn on_host(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
 }
 
 fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u32>; 2]) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(path);
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    // The container's root mounts them when it starts. No other user of the host may reach them: their modes are for the
-    // users of the container.
-    lchown(directory, root[0], root[1])?;
-    let kind = match file.kind {
-        FileKind::Character => FileType::CharacterDevice,
-        FileKind::Block => FileType::BlockDevice,
-    };
-    match mknodat(CWD, path, kind, Mode::from_raw_mode(file.mode), makedev(file.major, file.minor)) {
-        // Perhaps by a process that was killed before it had finished.
-        Ok(()) | Err(Errno::EXIST) => {}
-        Err(error) => return Err(error.into()),
-    }
-    lchown(path, Some(uid), Some(gid))?;
-    // The umask may have taken some of it away.
-    std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
-    if statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
-        Err(io::Error::other(format!(
-            "{} is on a file system mounted with nodev: remount it without nodev",
-            directory.display()
-        )))
-    } else {
-        Ok(())
-    }
+    block_in_place(|| {
+        let directory = path.parent().unwrap_or(path);
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        // The container's root mounts them when it starts. No other user of the host may reach them: their modes are for the
+        // users of the container.
+        lchown(directory, root[0], root[1])?;
+        let kind = match file.kind {
+            FileKind::Character => FileType::CharacterDevice,
+            FileKind::Block => FileType::BlockDevice,
+        };
+        match mknodat(CWD, path, kind, Mode::from_raw_mode(file.mode), makedev(file.major, file.minor)) {
+            // Perhaps by a process that was killed before it had finished.
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        lchown(path, Some(uid), Some(gid))?;
+        // The umask may have taken some of it away.
+        std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
+        if statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
+            Err(io::Error::other(format!(
+                "{} is on a file system mounted with nodev: remount it without nodev",
+                directory.display()
+            )))
+        } else {
+            Ok(())
+        }
+    })
 }

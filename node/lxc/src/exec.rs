@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_driver::{Error, ExecRequest, GuestAccess, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
-use basalt_runtime::{Invocation, Task, spawn};
+use basalt_runtime::{Invocation, Task, block_in_place, fs, spawn};
 use nix::sys::termios::{OutputFlags, SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use rustix::process::Signal;
 use tokio::sync::watch;
@@ -79,7 +79,7 @@ impl GuestAccess for LxcDriver {
         // The older half first: output printed meanwhile may survive, but cleared output must not come back.
         for name in ["console.log.1", "console.log"] {
             // Emptied, not removed: LXC keeps it open and appends.
-            match std::fs::OpenOptions::new().write(true).truncate(true).open(directory.file(name)) {
+            match block_in_place(|| std::fs::OpenOptions::new().write(true).truncate(true).open(directory.file(name))) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(step(id, "clear the log")(error)),
@@ -105,7 +105,7 @@ impl LxcDriver {
         }
         let mut all = Vec::new();
         for name in names {
-            match std::fs::read(directory.file(name)) {
+            match fs::read(directory.file(name)) {
                 Ok(bytes) => all.extend(bytes),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(step(id, "read the log")(error)),
@@ -116,44 +116,46 @@ impl LxcDriver {
 
     /// Returns the copy of `lxc-attach` for this guest, if it can have one.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<Sealed>> {
-        std::fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
+        fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
         self.sealed.of(&self.programs.attach, &*self.runner).await
     }
 
     fn attach(&self, id: InstanceId, request: &ExecRequest, program: &Path) -> Result<Invocation, Error> {
-        if request.command.first().is_none_or(String::is_empty) {
-            return Err(Error::Unsupported("the command is empty".into()));
-        }
-        let log = self.directory(id).file("attach.log");
-        if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG) {
-            std::fs::File::create(&log).map_err(step(id, "empty the log"))?;
-        }
-        let engine = seccomp::engine(&self.directory(id), program);
-        let mut invocation = match request.terminal {
-            // LXC copies only to and from its controlling terminal.
-            Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
-            None => engine,
-        };
-        // LXC keeps the working directory if the guest has one of the same name.
-        invocation = invocation.directory(match request.cwd {
-            None if request.uid == 0 && Path::new(HOME).is_dir() => HOME,
-            None | Some(_) => "/",
-        });
-        invocation = invocation.args(self.container_args(id)).args(["-q", "-o"]).arg(log.to_string_lossy());
-        invocation = invocation.args(["-l", "ERROR", "--clear-env"]);
-        invocation =
-            invocation.args(["-u".to_owned(), request.uid.to_string(), "-g".to_owned(), request.gid.to_string()]);
-        for (key, value) in &request.environment {
-            if key.is_empty() || key.contains('=') {
-                return Err(Error::Unsupported(format!("{key:?} is not a valid variable name")));
+        block_in_place(|| {
+            if request.command.first().is_none_or(String::is_empty) {
+                return Err(Error::Unsupported("the command is empty".into()));
             }
-            invocation = invocation.args(["-v".to_owned(), format!("{key}={value}")]);
-        }
-        invocation = invocation.arg("--");
-        if let Some(cwd) = request.cwd.as_deref().filter(|cwd| !matches!(*cwd, "" | "/")) {
-            invocation = invocation.args(["/bin/sh", "-c", IN_DIRECTORY, "sh", cwd]);
-        }
-        Ok(invocation.args(request.command.iter().cloned()))
+            let log = self.directory(id).file("attach.log");
+            if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG) {
+                std::fs::File::create(&log).map_err(step(id, "empty the log"))?;
+            }
+            let engine = seccomp::engine(&self.directory(id), program);
+            let mut invocation = match request.terminal {
+                // LXC copies only to and from its controlling terminal.
+                Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
+                None => engine,
+            };
+            // LXC keeps the working directory if the guest has one of the same name.
+            invocation = invocation.directory(match request.cwd {
+                None if request.uid == 0 && Path::new(HOME).is_dir() => HOME,
+                None | Some(_) => "/",
+            });
+            invocation = invocation.args(self.container_args(id)).args(["-q", "-o"]).arg(log.to_string_lossy());
+            invocation = invocation.args(["-l", "ERROR", "--clear-env"]);
+            invocation =
+                invocation.args(["-u".to_owned(), request.uid.to_string(), "-g".to_owned(), request.gid.to_string()]);
+            for (key, value) in &request.environment {
+                if key.is_empty() || key.contains('=') {
+                    return Err(Error::Unsupported(format!("{key:?} is not a valid variable name")));
+                }
+                invocation = invocation.args(["-v".to_owned(), format!("{key}={value}")]);
+            }
+            invocation = invocation.arg("--");
+            if let Some(cwd) = request.cwd.as_deref().filter(|cwd| !matches!(*cwd, "" | "/")) {
+                invocation = invocation.args(["/bin/sh", "-c", IN_DIRECTORY, "sh", cwd]);
+            }
+            Ok(invocation.args(request.command.iter().cloned()))
+        })
     }
 
     /// Starts one of LXC's programs.

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use basalt_runtime::fs;
 use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use rustix::fs::{Mode, OFlags, open};
@@ -48,7 +49,7 @@ impl HostIds {
             let (first, base, size) = (fields.next()?, fields.next()?, fields.next()?);
             Some((first, base..base.saturating_add(size)))
         };
-        let text = std::fs::read_to_string(format!("/proc/{}/{map}", init.pid))?;
+        let text = fs::read_to_string(format!("/proc/{}/{map}", init.pid))?;
         Ok(HostIds(text.lines().filter_map(range).collect()))
     }
 
@@ -93,7 +94,7 @@ impl Guest {
     /// guest. The host's root has no place in an id-mapped file system, and too many rights: the guest may have replaced
     /// the directory by a link to one of the host that it may only read.
     pub(crate) fn as_owner<T>(&self, directory: &Path, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.as_owner_of(&std::fs::metadata(directory)?, work)
+        self.as_owner_of(&fs::metadata(directory)?, work)
     }
 
     /// Like [`Guest::as_owner`], on the name of `path` in its directory. If that belongs to the guest, its mode does not

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use basalt_runtime::block_in_place;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 /// Kinds of init that differ in how they shut down.
@@ -42,13 +43,15 @@ impl Init {
 
 /// Name of the file that `/sbin/init` resolves to; the file itself is not read.
 fn resolve(root: &Path) -> Option<String> {
-    let root = File::open(root).ok()?;
-    let how = OpenHow::new()
-        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let init = openat2(&root, "sbin/init", how).ok()?;
-    let path = std::fs::read_link(format!("/proc/self/fd/{}", init.as_raw_fd())).ok()?;
-    Some(path.file_name()?.to_string_lossy().into_owned())
+    block_in_place(|| {
+        let root = File::open(root).ok()?;
+        let how = OpenHow::new()
+            .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        let init = openat2(&root, "sbin/init", how).ok()?;
+        let path = std::fs::read_link(format!("/proc/self/fd/{}", init.as_raw_fd())).ok()?;
+        Some(path.file_name()?.to_string_lossy().into_owned())
+    })
 }
 
 #[cfg(test)]

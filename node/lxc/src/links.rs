@@ -5,6 +5,8 @@
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
+use basalt_runtime::fs;
+
 /// As many as the kernel follows.
 const MAX_LINKS: usize = 40;
 
@@ -47,7 +49,7 @@ fn target(root: &Path, path: &Path) -> Option<PathBuf> {
     if MOUNTED.iter().any(|directory| path.starts_with(directory)) {
         return None;
     }
-    std::fs::read_link(root.join(path.strip_prefix("/").ok()?)).ok()
+    fs::read_link(root.join(path.strip_prefix("/").ok()?)).ok()
 }
 
 #[cfg(test)]

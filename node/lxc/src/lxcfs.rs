@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use basalt_runtime::fs;
+
 const PROC: [&str; 8] = [
     "proc/cpuinfo",
     "proc/diskstats",
@@ -16,7 +18,7 @@ const CPUS: &str = "sys/devices/system/cpu";
 
 /// Whether an lxcfs runs that has its files in `directory`.
 pub(crate) fn runs(directory: &Path) -> bool {
-    directory.join("proc").is_dir()
+    fs::is_dir(directory.join("proc"))
 }
 
 /// Whether lxcfs has a file for containers at this path.
@@ -30,7 +32,7 @@ pub(crate) fn files(directory: &Path) -> Vec<String> {
         return Vec::new();
     }
     // Some releases have the whole directory of the CPUs, others only one of its files.
-    let has_all = directory.join(CPUS).join("uevent").exists();
+    let has_all = fs::exists(directory.join(CPUS).join("uevent"));
     let cpus = if has_all { CPUS.to_owned() } else { format!("{CPUS}/online") };
     PROC.map(str::to_owned).into_iter().chain([cpus]).collect()
 }

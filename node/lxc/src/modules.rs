@@ -4,12 +4,12 @@ use std::path::Path;
 
 use basalt_driver::Error;
 use basalt_model::keys::instance;
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, fs};
 
 /// Loads the modules, except those that are loaded or built in.
 pub(crate) async fn load(runner: &dyn CommandRunner, modules: &[String]) -> Result<(), Error> {
     for module in modules {
-        if Path::new("/sys/module").join(module.replace('-', "_")).exists() {
+        if fs::exists(Path::new("/sys/module").join(module.replace('-', "_"))) {
             continue;
         }
         // Succeeds for built-in ones, too.

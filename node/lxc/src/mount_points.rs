@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::{block_in_place, fs};
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 use rustix::io::Errno;
 
@@ -53,7 +54,7 @@ impl Made {
     }
 
     fn read(&self) -> io::Result<Vec<PathBuf>> {
-        match std::fs::read_to_string(&self.0) {
+        match fs::read_to_string(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             text => Ok(text?.lines().map(PathBuf::from).collect()),
         }
@@ -61,15 +62,19 @@ impl Made {
 
     fn write(&self, all: &[PathBuf]) -> io::Result<()> {
         let lines: Vec<String> = all.iter().map(|path| format!("{}\n", path.display())).collect();
-        std::fs::write(&self.0, lines.concat())
+        fs::write(&self.0, lines.concat())
     }
 }
 
 /// Whether there is nothing at `path` for a guest with this root. Links lead where they lead inside.
 fn lacks(root: &Path, path: &Path) -> bool {
-    let Ok(root) = open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) else { return false };
-    let found = openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT);
-    matches!(found, Err(Errno::NOENT))
+    block_in_place(|| {
+        let Ok(root) = open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) else {
+            return false;
+        };
+        let found = openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT);
+        matches!(found, Err(Errno::NOENT))
+    })
 }
 
 #[cfg(test)]

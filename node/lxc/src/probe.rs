@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_driver::Probe;
 use basalt_driver::host::find_program;
 use basalt_model::keys::instance;
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, fs};
 
 use crate::apparmor::Support;
 use crate::cgroup::Layout;
@@ -18,21 +18,21 @@ use crate::programs::Programs;
 
 /// Host facts that the config depends on.
 pub(crate) fn host() -> io::Result<Host> {
-    let devices = ["/dev/fuse", "/dev/net/tun"].iter().map(PathBuf::from).filter(|path| path.exists()).collect();
+    let devices = ["/dev/fuse", "/dev/net/tun"].iter().map(PathBuf::from).filter(|path| fs::exists(path)).collect();
     let can_load = enabled("/sys/module/apparmor/parameters/enabled") && find_program("apparmor_parser").is_some();
     let apparmor = if can_load { Support::with_parser() } else { Support::None };
-    let seccomp = Path::new("/proc/sys/kernel/seccomp/actions_avail").exists();
+    let seccomp = fs::exists("/proc/sys/kernel/seccomp/actions_avail");
     Ok(Host { layout: Layout::of_host()?, apparmor, seccomp, devices, lxcfs: "/var/lib/lxcfs".into() })
 }
 
 fn enabled(path: &str) -> bool {
-    std::fs::read_to_string(path).is_ok_and(|text| text.trim() == "Y")
+    fs::read_to_string(path).is_ok_and(|text| text.trim() == "Y")
 }
 
 /// The full probe. Runs one program, for its version.
 pub(crate) async fn probe(host: &Host, programs: &Programs, runner: &dyn CommandRunner) -> Probe {
     let mut problems = Vec::new();
-    let missing: Vec<_> = programs.all().into_iter().filter(|path| !path.is_file()).collect();
+    let missing: Vec<_> = programs.all().into_iter().filter(|path| !fs::is_file(path)).collect();
     let version = match missing.first() {
         Some(path) => {
             problems.push(format!("{} is missing: apt-get install lxc", path.display()));
@@ -96,9 +96,7 @@ fn facilities(host: &Host, problems: &mut Vec<String>) {
             .push("no id-mapped mounts (Linux 5.12): roots of unprivileged containers must be shifted on disk".into());
     }
     if !host.seccomp {
-        problems.push(
-            "no seccomp filters: containers may make any system call; use a kernel with CONFIG_SECCOMP_FILTER".into(),
-        );
+        problems.push("no seccomp filters: containers do not start; use a kernel with CONFIG_SECCOMP_FILTER".into());
     }
     if enabled("/sys/module/apparmor/parameters/enabled") && host.apparmor == Support::None {
         problems.push("AppArmor is enabled but its profiles cannot be loaded: apt-get install apparmor".into());
@@ -116,12 +114,12 @@ fn facilities(host: &Host, problems: &mut Vec<String>) {
 }
 
 fn user_namespaces() -> bool {
-    let limit = std::fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
+    let limit = fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
     limit.trim().parse::<u64>().is_ok_and(|limit| limit > 0)
 }
 
 fn idmapped_mounts() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(['.', '-']).map_while(|part| part.trim().parse::<u32>().ok());
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (5, 12)
 }

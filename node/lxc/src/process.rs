@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use basalt_runtime::fs;
+
 pub(crate) use basalt_driver::host::process::{PidFd, Process};
 
 /// Name of the script, in the runtime directory, that starts a guest again after a reboot from inside: see `reboot`.
@@ -28,9 +30,9 @@ pub(crate) fn find_engine(lxc_path: &Path, name: &str) -> io::Result<EngineProce
     let mut found = EngineProcesses::default();
     // The monitor overwrites its command line with a single text, cut off at the length of the original.
     let title = format!("[lxc monitor] {} {name}", lxc_path.display());
-    for entry in std::fs::read_dir("/proc")? {
+    for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
-        let Ok(line) = std::fs::read(format!("/proc/{pid}/cmdline")) else { continue };
+        let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
         let line = String::from_utf8_lossy(&line).into_owned();
         if line.trim_end_matches('\0') == title {
             found.monitor = Process::find(pid);

@@ -24,7 +24,7 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_driver::host::hand_over;
 use basalt_model::device::{self, Endpoint, Side};
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, block_in_place, fs};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
@@ -131,7 +131,7 @@ impl Listener {
         if self.side == Side::Instance {
             self.sockets = listen::in_guest(init, self.proxy.settings()?).await?;
         }
-        let log = File::options().create(true).append(true).open(directory.join("proxy.log"))?;
+        let log = block_in_place(|| File::options().create(true).append(true).open(directory.join("proxy.log")))?;
         let (answer, reported) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
@@ -162,7 +162,7 @@ impl Drop for Listener {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
             // If it stays, the next one that listens there removes it.
-            let _ = std::fs::remove_file(file);
+            let _ = fs::remove_file(file);
         }
     }
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use basalt_runtime::{BoxError, CommandRunner, Invocation};
+use basalt_runtime::{BoxError, CommandRunner, Invocation, block_in_place, fs};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::Errno;
 
@@ -59,7 +59,7 @@ pub(crate) struct Sealed {
 impl SealedProgram {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
     pub(crate) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
-        let of = identity(&std::fs::metadata(program).ok()?);
+        let of = identity(&fs::metadata(program).ok()?);
         if let Some(last) = self.lock().as_ref().filter(|last| last.holds_for(of)) {
             return last.copy.clone();
         }
@@ -82,19 +82,21 @@ async fn working_copy(program: &Path, runner: &dyn CommandRunner) -> Result<Seal
 }
 
 fn seal(program: &Path) -> io::Result<Sealed> {
-    let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-    // `vm.memfd_noexec` = 1 asks for this flag, 2 refuses it, and kernels before 6.3 do not know it.
-    let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
-        Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
-        made => made?,
-    });
-    io::copy(&mut File::open(program)?, &mut file)?;
-    // Nobody can run a file while somebody has it open for writing.
-    file.set_permissions(Permissions::from_mode(0o500))?;
-    // LXC runs itself again unless it finds all of these.
-    fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
-    let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd()));
-    Ok(Sealed { path, _file: file })
+    block_in_place(|| {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        // `vm.memfd_noexec` = 1 asks for this flag, 2 refuses it, and kernels before 6.3 do not know it.
+        let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
+            Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
+            made => made?,
+        });
+        io::copy(&mut File::open(program)?, &mut file)?;
+        // Nobody can run a file while somebody has it open for writing.
+        file.set_permissions(Permissions::from_mode(0o500))?;
+        // LXC runs itself again unless it finds all of these.
+        fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
+        let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd()));
+        Ok(Sealed { path, _file: file })
+    })
 }
 
 /// Whether no user in a guest with this config of LXC is the host's root.

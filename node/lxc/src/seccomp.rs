@@ -10,7 +10,7 @@
 use std::path::Path;
 
 use basalt_driver::{LowLevel, Syscalls};
-use basalt_runtime::Invocation;
+use basalt_runtime::{Invocation, fs};
 
 use crate::record::Directory;
 
@@ -35,6 +35,9 @@ swapoff errno 1
 acct errno 1
 ";
 
+/// Operations of a ring, which can create sockets, pass no filter. Programs fall back to ordinary calls.
+const NO_IO_URING: &str = "io_uring_setup errno 38\n";
+
 /// Line of a profile that allows only calls of the guest's own architecture. To LXC, it is a comment.
 const OWN_CALLS: &str = "# Only calls of the guest's own architecture.";
 /// Runs a program as if on another architecture.
@@ -45,10 +48,19 @@ pub(crate) fn denies_vsock(container: &LowLevel) -> bool {
     matches!(container.syscalls, Syscalls::Deny { default: true, .. })
 }
 
+/// Whether only the filter keeps a container from vsock. Then it must also deny the ways around its rule: io_uring, and
+/// the calls of 32-bit x86 programs, whose socketcall(2) has the address family where no filter can read it.
+pub(crate) fn guards_vsock_alone(container: &LowLevel, has_apparmor: bool) -> bool {
+    denies_vsock(container) && !has_apparmor
+}
+
 /// Returns the profile of a container.
-pub(crate) fn profile(container: &LowLevel) -> String {
-    let own = if container.deny_compat { format!("{OWN_CALLS}\n") } else { String::new() };
+pub(crate) fn profile(container: &LowLevel, has_apparmor: bool) -> String {
+    let is_alone = guards_vsock_alone(container, has_apparmor);
+    let denies_compat = container.deny_compat || (is_alone && cfg!(target_arch = "x86_64"));
+    let own = if denies_compat { format!("{OWN_CALLS}\n") } else { String::new() };
     match &container.syscalls {
+        Syscalls::Deny { more, .. } if is_alone => format!("2\ndenylist\n{own}{DENIED}{NO_IO_URING}{more}"),
         Syscalls::Deny { default: true, more } => format!("2\ndenylist\n{own}{DENIED}{more}"),
         Syscalls::Deny { default: false, more } => format!("2\ndenylist\n{own}[all]\n{more}"),
         Syscalls::Allow(rules) => format!("2\nallowlist\n{own}[all]\n{rules}"),
@@ -59,7 +71,7 @@ pub(crate) fn profile(container: &LowLevel) -> String {
 /// Returns the command that runs a program of LXC that loads the profile in `directory`.
 pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
     let program = program.to_string_lossy();
-    let profile = std::fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
+    let profile = fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
     if profile.lines().any(|line| line == OWN_CALLS) {
         Invocation::new(SETARCH).arg("linux32").arg(program)
     } else {
@@ -84,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_container_can_have_other_rules() {
-        let profile = |syscalls| profile(&LowLevel { syscalls, ..LowLevel::default() });
+        let profile = |syscalls| profile(&LowLevel { syscalls, ..LowLevel::default() }, true);
         let more = "keyctl errno 38\n".to_owned();
         let default = profile(Syscalls::default());
         assert!(
@@ -109,8 +121,8 @@ mod tests {
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
         for deny_compat in [false, true] {
-            std::fs::write(directory.file("seccomp"), profile(&LowLevel { deny_compat, ..LowLevel::default() }))
-                .unwrap();
+            let rules = profile(&LowLevel { deny_compat, ..LowLevel::default() }, true);
+            std::fs::write(directory.file("seccomp"), rules).unwrap();
             let command = engine(&directory, Path::new("/usr/bin/lxc-start")).argv();
             assert_eq!(command.first().is_some_and(|program| program == SETARCH), deny_compat, "{command:?}");
             assert_eq!(command.last().map(String::as_str), Some("/usr/bin/lxc-start"));

@@ -5,33 +5,34 @@
 //!                       GUEST: its runtime directory, as in !var!lib!basalt!lxc!<id>. A tmpfs is mounted there.
 //! ```
 //! LXC mounts disks with the rights of the guest, which can neither leave out what is mounted below a directory, nor change
-//! all options, nor reach a directory that is closed to it. The name says all about such a mount. So a config with its path is
-//! a complete record of the disk, and a changed disk is another mount. It stays until the guest ends, which may reboot
-//! without the agent.
+//! all options, nor reach a directory that is closed to it. And the guest could undo the options that LXC sets, including
+//! `ro`. The name says all about such a mount. So a config with its path is a complete record of the disk, and a changed
+//! disk is another mount. It stays until the guest ends, which may reboot without the agent.
 //!
 //! **Invariants.** Nothing here removes a file: the files are those of users. Mounts are only detached, and the empty
 //! places for them go with their tmpfs. Each mount is complete when it gets to its place. It follows the mounts of its
 //! source, but never the other way round: what is unmounted here stays mounted there.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use basalt_driver::{Disk, Error, GuestSpec, MountOptions};
+use basalt_driver::{Container, Disk, Error, GuestSpec};
 use basalt_model::mount::MountFlag;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
-use nix::sys::statvfs::{FsFlags, statvfs};
+use nix::sched::{CloneFlags, setns, unshare};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
 use crate::device_file;
 use crate::guest::on_thread;
+use crate::mount_attributes::add_flags;
 
 const ROOT: &str = "/run/basalt/mounts";
 /// The longest name of a file, in bytes.
@@ -52,7 +53,7 @@ pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
         Some(name) if name.len() <= MAX_NAME => Ok(directory(runtime).join(name)),
         Some(_) => {
             let why = if is_whole(disk) {
-                "the path is too long for recursive=false or raw.mount.options: use a shorter link to it"
+                "the path is too long for readonly, recursive=false or raw.mount.options: use a shorter link to it"
             } else {
                 "the path in the volume is too long: use a parent directory"
             };
@@ -75,7 +76,7 @@ pub(crate) async fn make_all(runtime: &Path, guest: &GuestSpec) -> Vec<(String, 
 /// Removes the mounts of a guest that its `config` does not have.
 pub(crate) fn remove_unused(runtime: &Path, config: &str) -> io::Result<()> {
     let directory = directory(runtime);
-    let entries = match std::fs::read_dir(&directory) {
+    let entries = match fs::read_dir(&directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -96,12 +97,12 @@ pub(crate) fn remove_unused(runtime: &Path, config: &str) -> io::Result<()> {
 pub(crate) fn remove_all(runtime: &Path) -> io::Result<()> {
     let directory = directory(runtime);
     unmount_all(&directory)?;
-    ignore_missing(std::fs::remove_dir(directory))
+    ignore_missing(fs::remove_dir(directory))
 }
 
 /// Whether there are mounts for a guest, or what is left of them.
 pub(crate) fn has_any(runtime: &Path) -> bool {
-    directory(runtime).exists()
+    fs::exists(directory(runtime))
 }
 
 /// The nodes of one host, between which a guest may move, have different runtime directories for it.
@@ -110,12 +111,20 @@ fn directory(runtime: &Path) -> PathBuf {
 }
 
 fn name(disk: &Disk) -> Option<String> {
-    let MountOptions { is_single, flags, .. } = &disk.options;
-    let words = [(*is_single, "single"), (!is_whole(disk), "within")];
+    let words = [(disk.options.is_single, "single"), (!is_whole(disk), "within")];
     let words = words.into_iter().filter_map(|(applies, word)| applies.then_some(word));
-    let words = words.chain(flags.iter().map(|flag| flag.as_str())).collect::<Vec<_>>().join(",");
+    let words = words.chain(flags(disk).into_iter().map(MountFlag::as_str)).collect::<Vec<_>>().join(",");
     let path = if is_whole(disk) { disk.source.clone() } else { disk.source.join(&disk.within) };
     (!words.is_empty()).then(|| format!("{words}={}", escape(&path.to_string_lossy())))
+}
+
+/// Returns the mount options of a disk, with the one that `readonly` stands for.
+fn flags(disk: &Disk) -> Vec<MountFlag> {
+    let mut flags = disk.options.flags.clone();
+    if disk.readonly && !flags.contains(&MountFlag::ReadOnly) {
+        flags.push(MountFlag::ReadOnly);
+    }
+    flags
 }
 
 /// Whether the guest sees all of the source.
@@ -126,29 +135,31 @@ fn is_whole(disk: &Disk) -> bool {
 /// Whether the guest sees a directory.
 pub(crate) fn is_dir(disk: &Disk) -> bool {
     if is_whole(disk) {
-        disk.source.is_dir()
+        fs::is_dir(&disk.source)
     } else {
         open_within(disk).and_then(|found| is_directory(&found)).unwrap_or(false)
     }
 }
 
 fn is_directory(found: &OwnedFd) -> io::Result<bool> {
-    Ok(FileType::from_raw_mode(fstat(found)?.st_mode) == FileType::Directory)
+    block_in_place(|| Ok(FileType::from_raw_mode(fstat(found)?.st_mode) == FileType::Directory))
 }
 
 /// Opens what a guest sees of a source, only to mount it.
 fn open_within(disk: &Disk) -> io::Result<OwnedFd> {
-    let source = open(&disk.source, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    loop {
-        match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), WITHIN) {
-            // Something was renamed meanwhile.
-            Err(Errno::AGAIN) => {}
-            Err(Errno::LOOP) => {
-                return Err(io::Error::other(format!("a component of {} is a link", disk.within.display())));
+    block_in_place(|| {
+        let source = open(&disk.source, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        loop {
+            match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), WITHIN) {
+                // Something was renamed meanwhile.
+                Err(Errno::AGAIN) => {}
+                Err(Errno::LOOP) => {
+                    return Err(io::Error::other(format!("a component of {} is a link", disk.within.display())));
+                }
+                found => return Ok(found?),
             }
-            found => return Ok(found?),
         }
-    }
+    })
 }
 
 /// Turns a path into the name of a file that needs no escapes in a config, nor in the kernel's list of mounts.
@@ -166,122 +177,162 @@ async fn make(runtime: &Path, guest: &GuestSpec, disk: &Disk) -> Result<(), Erro
     if place == disk.source {
         return Ok(());
     }
-    let [_, group] = device_file::root_of(guest.container()?);
-    let made = make_at(&place, disk, group).await;
+    let made = make_at(runtime, &place, disk, guest.container()?).await;
     let source = if is_whole(disk) { disk.source.display() } else { disk.within.display() };
     made.map_err(|error| Error::Host(format!("device {}: source: {source}: {error}", disk.device)))
 }
 
-async fn make_at(place: &Path, disk: &Disk, group: Option<u32>) -> io::Result<()> {
+async fn make_at(runtime: &Path, place: &Path, disk: &Disk, container: &Container) -> io::Result<()> {
     if is_mounted(place)? {
         return Ok(());
     }
-    let is_dir = if is_whole(disk) { disk.source.metadata()?.is_dir() } else { is_directory(&open_within(disk)?)? };
+    let is_dir = if is_whole(disk) { fs::metadata(&disk.source)?.is_dir() } else { is_directory(&open_within(disk)?)? };
+    let [_, group] = device_file::root_of(container);
     make_directory(place.parent().unwrap_or(place), group)?;
-    let made = if is_dir { std::fs::create_dir(place) } else { File::create_new(place).map(drop) };
+    let made = if is_dir { fs::create_dir(place) } else { block_in_place(|| File::create_new(place)).map(drop) };
     match made {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let (source, at) = (disk.clone(), place.to_owned());
-    let tree = on_thread(move || detached(&source, &at)).await?;
-    Ok(move_mount(&tree, "", CWD, place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    let source = disk.clone();
+    let at = place.to_owned();
+    let runtime = runtime.to_owned();
+    let is_privileged = container.privileged;
+    let tree = on_thread(move || detached(&runtime, &source, &at, is_privileged)).await?;
+    Ok(block_in_place(|| move_mount(&tree, "", CWD, place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH))?)
 }
 
 /// Makes the directory for the mounts of a guest, whose root has this `group` on the host. Only its tmpfs has the places
 /// for them. So LXC finds none where the mounts are not, as in the mount namespace of an earlier agent: a guest that
 /// reboots there fails to start, instead of getting empty directories.
 fn make_directory(directory: &Path, group: Option<u32>) -> io::Result<()> {
-    if !is_mounted(directory)? {
-        DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
-        // The guest's root mounts from there. Other users of the host may have no way to the source itself.
-        let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
-        let options = format!("mode=710{group}");
-        mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
-    }
-    // Guests that have the host's /run as a disk would get all mounts otherwise.
-    Ok(mount(NONE, directory, NONE, MsFlags::MS_PRIVATE, NONE)?)
+    block_in_place(|| {
+        if !is_mounted(directory)? {
+            DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
+            // The guest's root mounts from there. Other users of the host may have no way to the source itself.
+            let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
+            let options = format!("mode=710{group}");
+            mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
+        }
+        // Guests that have the host's /run as a disk would get all mounts otherwise.
+        Ok(mount(NONE, directory, NONE, MsFlags::MS_PRIVATE, NONE)?)
+    })
 }
 
 /// Whether something is mounted there. Asks only the kernel: the file system may hang.
 fn is_mounted(place: &Path) -> io::Result<bool> {
-    let mounts = std::fs::read("/proc/self/mountinfo")?;
+    let mounts = fs::read("/proc/self/mountinfo")?;
     let point = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4) == Some(place.as_os_str().as_bytes());
     Ok(mounts.split(|byte| *byte == b'\n').any(point))
 }
 
 /// Returns a mount of the disk's source with all its options, which is nowhere yet. It is made at `place` in a copy of
 /// the host's mounts, which ends with the thread, even if the agent is killed.
-fn detached(disk: &Disk, place: &Path) -> io::Result<OwnedFd> {
-    let MountOptions { is_single, flags, .. } = &disk.options;
+fn detached(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> io::Result<OwnedFd> {
+    let is_single = disk.options.is_single;
+    let flags = flags(disk);
+    let is_restricted = flags.iter().any(|flag| flag.restricts());
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     if !is_single && Path::new(ROOT).starts_with(disk.source.canonicalize()?) {
         // A disk with the whole host would have the mounts of all other guests, and double them with each such disk.
-        for directory in std::fs::read_dir(ROOT)? {
+        for directory in fs::read_dir(ROOT)? {
             let directory = directory?.path();
             if !place.starts_with(&directory) {
                 unmount_all(&directory)?;
             }
         }
     }
-    let below = if *is_single { MsFlags::empty() } else { MsFlags::MS_REC };
+    if is_restricted && !is_single {
+        leave_out_volumes(runtime, &disk.source)?;
+    }
+    let below = if is_single { MsFlags::empty() } else { MsFlags::MS_REC };
     // Open until it is mounted. Only now: the kernel mounts nothing that was opened before the mounts were copied.
     let within = if is_whole(disk) { None } else { Some(open_within(disk)?) };
     let source = within.as_ref().map(|found| PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd())));
     mount(Some(source.as_ref().unwrap_or(&disk.source)), place, NONE, MsFlags::MS_BIND | below, NONE)?;
-    let flags: MsFlags = flags.iter().map(|flag| kernel_flag(*flag)).collect();
     if !flags.is_empty() {
-        let flags = flags | restrictions(place)? | MsFlags::MS_BIND | MsFlags::MS_REMOUNT;
-        mount(NONE, place, NONE, flags, NONE)?;
+        add_flags(open_tree(CWD, place, OpenTreeFlags::OPEN_TREE_CLOEXEC)?, &flags)?;
     }
-    if *is_single {
-        // Otherwise, later mounts below the source would appear.
-        mount(NONE, place, NONE, MsFlags::MS_PRIVATE, NONE)?;
+    if is_single || is_restricted {
+        // Otherwise, later mounts below the source would appear, and without these options.
+        mount(NONE, place, NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    }
+    // The root of a privileged guest is that of the host, which need not have user namespaces.
+    if is_restricted && !is_privileged {
+        lock_options()?;
     }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     Ok(open_tree(CWD, place, flags)?)
 }
 
-fn kernel_flag(flag: MountFlag) -> MsFlags {
-    match flag {
-        MountFlag::NoAtime => MsFlags::MS_NOATIME,
-        MountFlag::NoDev => MsFlags::MS_NODEV,
-        MountFlag::NoDirAtime => MsFlags::MS_NODIRATIME,
-        MountFlag::NoExec => MsFlags::MS_NOEXEC,
-        MountFlag::NoSuid => MsFlags::MS_NOSUID,
-        MountFlag::RelAtime => MsFlags::MS_RELATIME,
-        MountFlag::ReadOnly => MsFlags::MS_RDONLY,
-        MountFlag::StrictAtime => MsFlags::MS_STRICTATIME,
+/// Unmounts the pools and volumes of the member in this thread, if they are below the source. A copy that does not follow
+/// the host would keep them busy.
+fn leave_out_volumes(runtime: &Path, source: &Path) -> io::Result<()> {
+    // The runtime directory is `STATE/lxc/ID`.
+    let Some(state) = runtime.ancestors().nth(2) else { return Ok(()) };
+    let state = fs::canonicalize(state)?;
+    if !state.starts_with(fs::canonicalize(source)?) {
+        return Ok(());
     }
+    let mounts = fs::read("/proc/thread-self/mountinfo")?;
+    for line in String::from_utf8_lossy(&mounts).lines() {
+        let point = PathBuf::from(unescape(line.split(' ').nth(4).unwrap_or_default()));
+        if point != state && point.starts_with(&state) {
+            unmount_all(&point)?;
+        }
+    }
+    Ok(())
+}
+
+/// Moves this thread into a copy of its mounts whose options nobody can lift. The kernel locks them only in a copy for
+/// another user namespace, which a process with threads cannot create. Disks that are hot-plugged, or whose owners are
+/// translated, reach their guest without such a copy.
+#[expect(clippy::disallowed_methods, reason = "the process must inherit the mounts of this very thread")]
+fn lock_options() -> io::Result<()> {
+    let mut helper = Command::new("/usr/bin/unshare")
+        .args(["--user", "--mount", "--propagation=unchanged", "/bin/cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mounts = format!("/proc/{}/ns/mnt", helper.id());
+    let mut enter = || -> io::Result<()> {
+        let input = helper.stdin.as_mut().ok_or(ErrorKind::BrokenPipe)?;
+        let output = helper.stdout.as_mut().ok_or(ErrorKind::BrokenPipe)?;
+        // The echo shows that the namespaces exist.
+        input.write_all(b"\n")?;
+        output.read_exact(&mut [0])?;
+        Ok(setns(File::open(&mounts)?, CloneFlags::CLONE_NEWNS)?)
+    };
+    let entered = enter();
+    // This closes its input, which ends it.
+    helper.wait()?;
+    entered.map_err(|error| io::Error::other(format!("cannot lock its options in a user namespace: {error}")))
+}
+
+/// Reads a path as in fstab(5), or in the kernel's list of mounts.
+pub(crate) fn unescape(path: &str) -> String {
+    path.replace("\\011", "\t").replace("\\040", " ").replace("\\134", "\\")
 }
 
 /// Detaches all that is mounted at a place.
 fn unmount_all(place: &Path) -> io::Result<()> {
-    loop {
-        match unmount(place, UnmountFlags::DETACH) {
-            Ok(()) => {}
-            // Nothing is mounted there any more.
-            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
-            Err(error) => return Err(error.into()),
+    block_in_place(|| {
+        loop {
+            match unmount(place, UnmountFlags::DETACH) {
+                Ok(()) => {}
+                // Nothing is mounted there any more.
+                Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
         }
-    }
-}
-
-/// Returns the restrictions of a mount that a remount would lift if they were not named again.
-pub(crate) fn restrictions(place: &Path) -> io::Result<MsFlags> {
-    let found = statvfs(place)?.flags();
-    let all = [
-        (FsFlags::ST_RDONLY, MsFlags::MS_RDONLY),
-        (FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
-        (FsFlags::ST_NODEV, MsFlags::MS_NODEV),
-        (FsFlags::ST_NOEXEC, MsFlags::MS_NOEXEC),
-    ];
-    Ok(all.into_iter().filter(|(flag, _)| found.contains(*flag)).map(|(_, flag)| flag).collect())
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use basalt_driver::MountOptions;
+
     use super::*;
 
     #[test]

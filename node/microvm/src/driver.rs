@@ -30,7 +30,7 @@ use basalt_driver::{
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::microvm::REMEDY;
-use basalt_runtime::Invocation;
+use basalt_runtime::{Invocation, fs};
 use basalt_vm::Options;
 use basalt_vm::process::{kill, process_of, steal};
 use basalt_vmm::protocol::{self, Counters, Request};
@@ -62,7 +62,7 @@ pub struct MicroDriver {
 /// Finds the program: beside this one, which is of the same release, or in the usual directories.
 fn program() -> Option<PathBuf> {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
-    beside.filter(|path| path.is_file()).or_else(|| find_program(PROGRAM))
+    beside.filter(|path| fs::is_file(path)).or_else(|| find_program(PROGRAM))
 }
 
 impl MicroDriver {
@@ -87,7 +87,7 @@ impl MicroDriver {
     /// The program, and what it offers here; the error says why there can be no microVMs.
     async fn offer(&self) -> Result<&(PathBuf, protocol::Host), Error> {
         let ask = async || {
-            if !Path::new("/dev/kvm").exists() {
+            if !fs::exists("/dev/kvm") {
                 return Err("it has no /dev/kvm".to_owned());
             }
             let program = program().ok_or_else(|| format!("the program {PROGRAM} is missing"))?;
@@ -127,7 +127,7 @@ impl MicroDriver {
 #[async_trait]
 impl InstanceDriver for MicroDriver {
     fn has(&self, id: InstanceId) -> bool {
-        self.host.directory(id).path().exists()
+        fs::exists(self.host.directory(id).path())
     }
 
     fn engine(&self) -> Engine {

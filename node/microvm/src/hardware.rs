@@ -6,6 +6,7 @@ use basalt_driver::{Error, GuestSpec, Medium};
 use basalt_model::Mac;
 use basalt_model::instance::VM_MEMORY;
 use basalt_model::microvm::REMEDY;
+use basalt_runtime::fs;
 use basalt_vm::agent::cd;
 use basalt_vm::disk::serial;
 use basalt_vm::process::user;
@@ -62,14 +63,14 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let (readonly, shared) = (readonly || is_cd, medium == Medium::Shared);
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
-    if vm.disk.is_dir() {
+    if fs::is_dir(&vm.disk) {
         return Err(Error::Unsupported(format!(
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
         )));
     }
     let mut disks = vec![disk(ROOT, vm.disk.clone(), false, Medium::Disk)];
     for other in &guest.disks {
-        if other.path.is_some() || other.source.is_dir() {
+        if other.path.is_some() || fs::is_dir(&other.source) {
             return Err(Error::Unsupported(format!(
                 "device {}: microVMs do not support shared directories: {REMEDY}",
                 other.device

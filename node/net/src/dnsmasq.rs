@@ -18,7 +18,7 @@ mod search;
 
 use std::{collections::BTreeSet, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, Invocation, block_in_place, fs, spawn_blocking};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, User},
@@ -29,7 +29,7 @@ use tracing::{info, warn};
 use crate::{BridgeSpec, DnsName, Error, HwAddr, IfName, error::command, state::State};
 use argv::Files;
 use hosts::Hosts;
-pub(crate) use lines::take_lines;
+pub(crate) use lines::{rejection, take_lines};
 use process::Daemon;
 
 const HOSTS: &str = "hosts";
@@ -64,7 +64,7 @@ pub(crate) async fn ensure(
     state.write(NAMES, &hosts.names)?;
     if spec.span.is_some() {
         state.write(OPTIONS, &hosts.options)?;
-        if !state.path(ALL_NAMES).exists() {
+        if !fs::exists(state.path(ALL_NAMES)) {
             state.write(ALL_NAMES, "")?;
         }
     }
@@ -233,11 +233,13 @@ fn signal(bridge: &IfName, pid: i32, signal: Signal, step: &'static str) -> Resu
 
 /// Guests' packets are best parsed without privileges, but dnsmasq must be able to read its files.
 fn user(hosts: &Path) -> String {
-    let reachable = hosts.ancestors().skip(1).all(|dir| {
-        // The last ancestor of a relative path is empty: the working directory.
-        dir.as_os_str().is_empty() || dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 != 0)
-    });
-    let known = |name: &&str| matches!(User::from_name(name), Ok(Some(_)));
-    let unprivileged = ["dnsmasq", "nobody"].into_iter().find(known);
-    unprivileged.filter(|_| reachable).unwrap_or("root").to_owned()
+    block_in_place(|| {
+        let reachable = hosts.ancestors().skip(1).all(|dir| {
+            // The last ancestor of a relative path is empty: the working directory.
+            dir.as_os_str().is_empty() || dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 != 0)
+        });
+        let known = |name: &&str| matches!(User::from_name(name), Ok(Some(_)));
+        let unprivileged = ["dnsmasq", "nobody"].into_iter().find(known);
+        unprivileged.filter(|_| reachable).unwrap_or("root").to_owned()
+    })
 }

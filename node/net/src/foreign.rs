@@ -13,14 +13,15 @@ mod ruleset;
 mod saved;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::{fs, io};
 
 use basalt_model::network::span::PORT;
-use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 use ipnet::IpNet;
 use serde_json::Value;
 
+use crate::forward::RELAY_INTERFACE;
 use crate::{BridgeSpec, IfName};
 use packet::Packet;
 use ruleset::Ruleset;
@@ -143,7 +144,7 @@ fn obstacles(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Op
     }
     let text = |(table, what): (&str, BTreeSet<&str>)| {
         let what: Vec<&str> = what.into_iter().collect();
-        format!("the firewall table {table:?} drops {}: {}", what.join(", "), remedy(ruleset, table, &bridge.name))
+        format!("the firewall table {table:?} drops {}: {}", what.join(", "), remedy(ruleset, table, bridge))
     };
     let found: Vec<String> = found.into_iter().map(text).collect();
     (!found.is_empty()).then(|| found.join("; "))
@@ -214,23 +215,35 @@ fn needed<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str
     packets
 }
 
-/// Says how to let the packets of a bridge pass a table.
-fn remedy(ruleset: &Ruleset, table: &str, bridge: &IfName) -> String {
+/// Says how to let the packets of a bridge pass a table, and those of its forwards between members.
+fn remedy(ruleset: &Ruleset, table: &str, bridge: &BridgeSpec) -> String {
+    let name = bridge.name.as_str();
+    let mut interfaces = vec![name];
+    if bridge.span.is_some() {
+        interfaces.push(RELAY_INTERFACE);
+    }
+    let mut commands = Vec::new();
     if ruleset.has_chain(table, "ufw") {
-        return format!(
-            "run `ufw allow in on {bridge}`, `ufw route allow in on {bridge}` and `ufw route allow out on {bridge}`"
-        );
-    }
-    if table == "inet firewalld" {
-        let zone = format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge}");
-        return format!("run `{zone}` and `firewall-cmd --reload`");
-    }
-    if ruleset.has_chain(table, "DOCKER-USER") {
+        commands.push(format!("ufw allow in on {name}"));
+        for interface in interfaces {
+            commands.extend(["in", "out"].map(|direction| format!("ufw route allow {direction} on {interface}")));
+        }
+    } else if table == "inet firewalld" {
+        let options: Vec<String> = interfaces.iter().map(|interface| format!("--add-interface={interface}")).collect();
+        commands.push(format!("firewall-cmd --permanent --zone=trusted {}", options.join(" ")));
+        commands.push("firewall-cmd --reload".to_owned());
+    } else if ruleset.has_chain(table, "DOCKER-USER") {
         let insert = if table.starts_with("ip6") { "ip6tables -I DOCKER-USER" } else { "iptables -I DOCKER-USER" };
-        let replies = "-m conntrack --ctstate RELATED,ESTABLISHED";
-        return format!("run `{insert} -i {bridge} -j ACCEPT` and `{insert} -o {bridge} {replies} -j ACCEPT`");
+        commands.push(format!("{insert} -i {name} -j ACCEPT"));
+        commands.push(format!("{insert} -o {name} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"));
+        if bridge.span.is_some() {
+            commands.extend(["-i", "-o"].map(|side| format!("{insert} {side} {RELAY_INTERFACE} -j ACCEPT")));
+        }
     }
-    format!("add rules there that accept packets from and to {bridge}")
+    match commands.split_last() {
+        Some((last, others)) => format!("run `{}` and `{last}`", others.join("`, `")),
+        None => format!("add rules there that accept packets from and to {}", interfaces.join(" and ")),
+    }
 }
 
 #[cfg(test)]

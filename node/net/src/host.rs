@@ -10,17 +10,18 @@ mod confiner;
 mod external;
 mod hairpin;
 mod routes;
+mod saved_tables;
 mod span;
 mod tunnels;
 mod vlans;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
-use basalt_runtime::{CommandRunner, ExecError};
+use basalt_runtime::{CommandRunner, ExecError, fs};
 use ipnet::IpNet;
 use tokio::sync::Mutex;
 use tracing::info;
@@ -108,6 +109,12 @@ impl Host {
             return Err(Error::Foreign { name: spec.name.clone() });
         }
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await
+    }
+
+    /// Has dnsmasq check the user's lines in a specification, and changes nothing. Returns its reason if it rejects them.
+    pub async fn check_dnsmasq(&self, spec: &BridgeSpec) -> Result<Option<String>, Error> {
+        let _one = self.changes.lock().await;
+        dnsmasq::rejection(&*self.runner, &State::of_checks(&self.state_dir), spec).await
     }
 
     /// Has the DNS server of a bridge that spans hosts resolve these names, which are below its domain.

@@ -3,12 +3,13 @@
 //! Files are replaced by renaming, so a reader sees either the old or the new text. Directory and files are readable by
 //! all, because dnsmasq reads its hosts file without being root.
 
+use std::fs::Permissions;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
-use basalt_runtime::{ignore_missing, spawn_blocking};
+use basalt_runtime::{fs, ignore_missing, spawn_blocking};
 
 use crate::{Error, IfName};
 
@@ -52,6 +53,35 @@ impl State {
         Self { dir: root.join(".tenants") }
     }
 
+    /// The same for the files with which dnsmasq checks lines that are not saved yet.
+    pub(crate) fn of_checks(root: &Path) -> Self {
+        Self { dir: root.join(".checks") }
+    }
+
+    /// Returns the content of every file of this name in the directory and below it, in the order of their paths.
+    fn read_below(&self, file: &str) -> Result<Vec<String>, Error> {
+        let list = || -> io::Result<Vec<PathBuf>> {
+            let mut directories = Vec::new();
+            for entry in fs::read_dir(&self.dir)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    directories.push(entry.path());
+                }
+            }
+            Ok(directories)
+        };
+        let mut directories = match list() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            other => other.map_err(|source| self.error("list", &self.dir, source))?,
+        };
+        directories.sort();
+        let mut texts = Vec::from_iter(self.read(file)?);
+        for dir in directories {
+            texts.extend(State { dir }.read_below(file)?);
+        }
+        Ok(texts)
+    }
+
     /// Uses the directory on a thread that may block.
     pub(crate) async fn in_background<T: Send + 'static>(
         &self,
@@ -72,7 +102,7 @@ impl State {
     }
 
     pub(crate) fn exists(&self) -> bool {
-        self.dir.is_dir()
+        fs::is_dir(&self.dir)
     }
 
     pub(crate) fn create(&self) -> Result<(), Error> {
@@ -80,7 +110,7 @@ impl State {
             return Ok(());
         }
         fs::create_dir_all(&self.dir)
-            .and_then(|()| fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755)))
+            .and_then(|()| fs::set_permissions(&self.dir, Permissions::from_mode(0o755)))
             .map_err(|source| self.error("create", &self.dir, source))
     }
 
@@ -100,7 +130,7 @@ impl State {
         }
         let (path, new) = (self.path(file), self.path(&format!("{file}.new")));
         fs::write(&new, text)
-            .and_then(|()| fs::set_permissions(&new, fs::Permissions::from_mode(0o644)))
+            .and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o644)))
             .and_then(|()| fs::rename(&new, &path))
             .map_err(|source| self.error("write", &path, source))
     }
@@ -122,6 +152,11 @@ impl State {
     fn error(&self, step: &'static str, path: &Path, source: io::Error) -> Error {
         Error::File { step, path: path.to_owned(), source }
     }
+}
+
+/// Returns the content of every file of this name below `root`, in the order of their paths.
+pub(crate) async fn read_all(root: &Path, file: &'static str) -> Result<Vec<String>, Error> {
+    State { dir: root.to_owned() }.in_background(move |state| state.read_below(file)).await
 }
 
 /// The bridges that have a directory.

@@ -3,9 +3,10 @@
 //! `/proc/sys/net` shows the namespace of the reading thread. If a required key cannot be set, the bridge would not
 //! work: that is an error. The others only keep the host off the guests' link: a warning.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
+use basalt_runtime::fs;
 use tracing::warn;
 
 use crate::{BridgeSpec, Error, IfName};
@@ -56,7 +57,7 @@ pub(crate) fn prepare_relay(relay: &IfName, has_ipv6: bool) {
 
 /// Whether the kernel can pass bridged packets through the rules for routed ones (`br_netfilter`).
 pub(crate) fn can_filter_bridged() -> bool {
-    path("bridge").exists()
+    fs::exists(path("bridge"))
 }
 
 /// Undoes the default of `br_netfilter`, with which the host's firewall would start to filter all of its bridges.

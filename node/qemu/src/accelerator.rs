@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, fs};
 use serde::{Deserialize, Serialize};
 
 /// How guest code is executed.
@@ -39,11 +39,11 @@ struct TestResult {
 
 /// Runs the test, or uses the last result.
 pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, boot: &str) -> Accelerator {
-    if !Path::new("/dev/kvm").exists() {
+    if !fs::exists("/dev/kvm") {
         return Accelerator::Tcg;
     }
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let known = std::fs::read(RESULT_FILE).ok().and_then(|bytes| serde_json::from_slice::<TestResult>(&bytes).ok());
+    let known = fs::read(RESULT_FILE).ok().and_then(|bytes| serde_json::from_slice::<TestResult>(&bytes).ok());
     let works = match known.filter(|result| result.boot == boot && (result.works || result.at + RETEST_AFTER > now)) {
         Some(result) => result.works,
         None => {
@@ -60,14 +60,14 @@ pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &
 
 fn save(result: &TestResult) -> std::io::Result<()> {
     let next = format!("{RESULT_FILE}.{}", std::process::id());
-    std::fs::create_dir_all("/run/basalt")?;
-    std::fs::write(&next, serde_json::to_vec(result)?)?;
-    std::fs::rename(next, RESULT_FILE)
+    fs::create_dir_all("/run/basalt")?;
+    fs::write(&next, serde_json::to_vec(result)?)?;
+    fs::rename(next, RESULT_FILE)
 }
 
 async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, [accel, cpu]: [&str; 2]) -> bool {
     let path = directory.join("probe.bin");
-    if let Err(error) = std::fs::write(&path, image()) {
+    if let Err(error) = fs::write(&path, image()) {
         tracing::warn!(%error, "cannot write the firmware for the KVM test");
         return false;
     }

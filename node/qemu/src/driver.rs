@@ -47,7 +47,7 @@ use basalt_driver::{
 };
 use basalt_model::instance::{Engine, StopMode, UNRESPONSIVE};
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{CommandRunner, Task, chain, spawn};
+use basalt_runtime::{CommandRunner, Task, chain, fs, spawn};
 use basalt_vm::{Options, console};
 use tokio::sync::{Notify, OnceCell, mpsc};
 
@@ -59,6 +59,7 @@ use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::Sought;
 use cpu::KnownCpu;
 use events::Listeners;
+use migrate::Allocations;
 pub use migrate::holder;
 use pause::Calls;
 use returning::Returning;
@@ -83,6 +84,7 @@ struct Host {
     calls: Calls,
     /// Notified when the migration of any VM changes its state, or begins another round.
     migration_events: Notify,
+    allocations: Allocations,
 }
 
 impl Host {
@@ -96,7 +98,7 @@ impl Host {
 
     /// The record of what a VM was started with.
     fn vm_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
-        let record = std::fs::read(self.directory(id).file("machine.json"));
+        let record = fs::read(self.directory(id).file("machine.json"));
         let record = record.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         record.map_err(step(id, "read the VM's record"))
     }
@@ -141,8 +143,16 @@ impl QemuDriver {
         }
         let (sender, receiver) = mpsc::channel(EVENTS);
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let (sought, calls, migration_events) = Default::default();
-        let host = Arc::new(Host { root, prefix, runner, layout, sought, calls, migration_events });
+        let host = Arc::new(Host {
+            root,
+            prefix,
+            runner,
+            layout,
+            sought: Sought::default(),
+            calls: Calls::default(),
+            migration_events: Notify::new(),
+            allocations: Allocations::default(),
+        });
         Ok(QemuDriver {
             _rotation: spawn("qemu console logs", rotate(host.root.clone())),
             listeners: Listeners::new(Arc::clone(&host), sender.clone()),
@@ -270,7 +280,7 @@ async fn rotate(root: PathBuf) {
 #[async_trait]
 impl InstanceDriver for QemuDriver {
     fn has(&self, id: InstanceId) -> bool {
-        self.directory(id).path().exists()
+        fs::exists(self.directory(id).path())
     }
 
     fn engine(&self) -> Engine {

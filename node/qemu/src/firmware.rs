@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_driver::FirmwareKind;
+use basalt_runtime::fs;
 
 /// Matching code and variables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +66,7 @@ pub(crate) fn record(kind: FirmwareKind, chosen: Option<Firmware>, last: Option<
 
 /// What the host has.
 fn here() -> impl Iterator<Item = Firmware> {
-    let exists = |firmware: &Firmware| Path::new(firmware.code).exists() && Path::new(firmware.variables).exists();
+    let exists = |firmware: &Firmware| fs::exists(firmware.code) && fs::exists(firmware.variables);
     KNOWN.into_iter().filter(exists)
 }
 
@@ -92,7 +93,7 @@ impl Firmware {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
         let path = state.join(name);
         if new || !path.exists() {
-            let mut variables = std::fs::read(self.variables)?;
+            let mut variables = fs::read(self.variables)?;
             if self.secure {
                 certificates::enroll(&mut variables)?;
             }

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 
@@ -28,7 +28,7 @@ const LONGEST_HEAD: u64 = 1 << 20;
 /// [`io::ErrorKind::FileTooLarge`] if it would take more.
 pub(crate) fn write(directory: &Path, head: &str, memory: impl Read, limit: Option<u64>) -> io::Result<()> {
     let path = directory.join(NEXT);
-    ignore_missing(std::fs::remove_file(&path))?;
+    ignore_missing(fs::remove_file(&path))?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     let mut out = Encoder::new(Limited { file, left: limit.unwrap_or(u64::MAX) }, LEVEL)?;
     out.include_checksum(true)?;
@@ -39,7 +39,7 @@ pub(crate) fn write(directory: &Path, head: &str, memory: impl Read, limit: Opti
 
 /// Gives a file that was written its name.
 pub(crate) fn complete(directory: &Path) -> io::Result<()> {
-    std::fs::rename(directory.join(NEXT), directory.join(FILE))?;
+    fs::rename(directory.join(NEXT), directory.join(FILE))?;
     File::open(directory)?.sync_all()
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<Option<(String, impl Read + u
 
 /// Whether there is a complete file.
 pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
-    match std::fs::symlink_metadata(directory.join(FILE)) {
+    match fs::symlink_metadata(directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found?.is_file()),
     }
@@ -64,8 +64,8 @@ pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
 
 /// Removes the file, complete or not.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(directory.join(NEXT)))?;
-    match std::fs::remove_file(directory.join(FILE)) {
+    ignore_missing(fs::remove_file(directory.join(NEXT)))?;
+    match fs::remove_file(directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => {
             removed?;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use basalt_model::hardware::{Nodes, parse_set};
 use basalt_model::keys::instance::LIMITS_CPU_NODES;
+use basalt_runtime::fs;
 
 const DIRECTORY: &str = "/sys/devices/system/node";
 
@@ -33,7 +34,7 @@ impl Topology {
         let unknown = |name: &str, why: &dyn Display| {
             format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {why}")
         };
-        let text = |name: &str| std::fs::read_to_string(directory.join(name)).map_err(|error| unknown(name, &error));
+        let text = |name: &str| fs::read_to_string(directory.join(name)).map_err(|error| unknown(name, &error));
         let set = |name: &str| match text(name)?.trim() {
             // A node may have only memory.
             "" => Ok(Vec::new()),

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use basalt_model::InstanceId;
 use basalt_model::device::Passthrough;
 use basalt_model::hardware::PciAddress;
-use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 use serde::{Deserialize, Serialize};
 
 use claim::Claims;
@@ -116,13 +116,13 @@ fn claimed(device: &HostDevice) -> Vec<String> {
 
 /// The text of a file in sysfs, if it is there.
 fn attribute(device: &Path, name: &str) -> Option<String> {
-    Some(std::fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
+    Some(fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
 }
 
 /// The entries of a sysfs directory, sorted. Empty for a bus that the host does not have.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     found.sort();
     found
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_driver::Probe;
 use basalt_driver::host::find_program;
 use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
-use basalt_runtime::{CommandRunner, ExecError, Invocation};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs};
 use basalt_vm::agent;
 
 use crate::accelerator::Accelerator;
@@ -64,7 +64,7 @@ async fn ask(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -> Res
 
 /// Checks that the host has enough huge pages for a VM with this memory.
 pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
-    let free = free_huge_pages(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default());
+    let free = free_huge_pages(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
     if memory <= free {
         return Ok(());
     }
@@ -104,7 +104,7 @@ fn no_vsock() -> String {
 
 /// The full probe, given QEMU's version.
 pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) -> Probe {
-    let exists = |path: &str| Path::new(path).exists();
+    let exists = |path: &str| fs::exists(path);
     let vsock = Vsock::of_host() != Vsock::Absent;
     let agent = agent::program().is_ok();
     let has_firmware = [true, false].map(Firmware::is_here);

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use basalt_runtime::fs;
+
 /// Name of the socket for VNC, in the guest's runtime directory.
 pub(crate) const VNC_SOCKET: &str = "vnc.sock";
 /// The layout that QEMU's VNC server loads, below the directory in which QEMU is installed.
@@ -16,7 +18,8 @@ pub(crate) struct Screens {
 
 /// Whether this QEMU has its keyboard layouts. Without them, a VM with VNC does not start.
 pub(crate) fn has_keymaps(qemu: &Path) -> bool {
-    qemu.canonicalize().is_ok_and(|qemu| qemu.ancestors().nth(2).is_some_and(|prefix| prefix.join(KEYMAP).is_file()))
+    fs::canonicalize(qemu)
+        .is_ok_and(|qemu| qemu.ancestors().nth(2).is_some_and(|prefix| fs::is_file(prefix.join(KEYMAP))))
 }
 
 #[cfg(test)]

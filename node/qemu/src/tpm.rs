@@ -6,14 +6,14 @@
 //! ```
 //! The program runs as the guest's user, in the guest's control group, and ends when QEMU does.
 
-use std::fs::{DirBuilder, File, Permissions};
+use std::fs::{DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
 use basalt_model::instance::VM_TPM;
-use basalt_runtime::{CommandRunner, ExecError};
+use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 const PROGRAM: &str = "swtpm";
@@ -55,8 +55,8 @@ impl Tpm<'_> {
         let control = control(self.directory);
         make_directory(&self.directory.join("tpm"), self.user).map_err(failed)?;
         let log = self.directory.join("tpm.log");
-        let null = File::open("/dev/null").map_err(failed)?.into();
-        let profiles = std::fs::read_to_string(PROFILES).unwrap_or_default();
+        let null = fs::open("/dev/null").map_err(failed)?.into();
+        let profiles = fs::read_to_string(PROFILES).unwrap_or_default();
         let command = command(&program, (&state, &control), self.user, &profiles);
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(PROGRAM, &control, &log).await
@@ -79,24 +79,28 @@ fn command(program: &Path, (state, control): (&Path, &Path), user: u32, profiles
 /// Gives the directory with the state to the guest's user, whose number is another one in a copy of the VM. A link in it
 /// could lead anywhere, so only plain files change hands.
 fn own_state(directory: &Path, user: u32) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(directory) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        let found = entry.metadata()?;
-        if found.is_file() && found.nlink() == 1 {
-            lchown(entry.path(), Some(user), Some(user))?;
+    block_in_place(|| {
+        match DirBuilder::new().mode(0o700).create(directory) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Ok(()) | Err(_) => {}
         }
-    }
-    std::fs::set_permissions(directory, Permissions::from_mode(0o700))?;
-    chown(directory, Some(user), Some(user))
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            let found = entry.metadata()?;
+            if found.is_file() && found.nlink() == 1 {
+                lchown(entry.path(), Some(user), Some(user))?;
+            }
+        }
+        std::fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+        chown(directory, Some(user), Some(user))
+    })
 }
 
 fn make_directory(path: &Path, user: u32) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).create(path)?;
-    chown(path, Some(user), Some(user))
+    block_in_place(|| {
+        DirBuilder::new().mode(0o700).create(path)?;
+        chown(path, Some(user), Some(user))
+    })
 }
 
 #[cfg(test)]

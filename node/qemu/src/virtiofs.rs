@@ -7,14 +7,13 @@
 //! Files keep their owners: the root user of a guest is that of the directory. The program runs in the guest's control group,
 //! and ends when QEMU leaves it.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::chown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_runtime::{CommandRunner, ExecError, ignore_missing};
+use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs, ignore_missing};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 /// Where packages install the program, out of the search path.
@@ -29,7 +28,7 @@ mount -c -o "remount,bind,$options" "$place"; cd /; exec "$@""#;
 
 /// The host's program.
 pub(crate) fn program() -> Option<PathBuf> {
-    PROGRAMS.iter().map(PathBuf::from).find(|path| path.is_file()).or_else(|| find_program("virtiofsd"))
+    PROGRAMS.iter().map(PathBuf::from).find(|path| fs::is_file(path)).or_else(|| find_program("virtiofsd"))
 }
 
 /// Socket for the device at a port of the VM with this runtime directory.
@@ -66,7 +65,7 @@ impl Server<'_> {
         let (socket, name) = (socket(self.directory, self.port), format!("fs{}", self.port));
         let (place, log) = (self.directory.join(&name), self.directory.join(format!("{name}.log")));
         for old in [&socket, &log] {
-            ignore_missing(std::fs::remove_file(old)).map_err(failed)?;
+            ignore_missing(fs::remove_file(old)).map_err(failed)?;
         }
         let text = |path: &Path| path.to_string_lossy().into_owned();
         // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
@@ -80,9 +79,9 @@ impl Server<'_> {
             format!("source={},xattr", place.display()),
         ];
         let command = mount.into_iter().chain(directory).chain(serve).collect();
-        let null = File::open("/dev/null").map_err(failed)?.into();
+        let null = fs::open("/dev/null").map_err(failed)?.into();
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(&program, &socket, &log).await?;
-        chown(&socket, Some(self.user), Some(self.user)).map_err(failed)
+        block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(failed)
     }
 }

@@ -11,13 +11,12 @@
 
 mod listener;
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_runtime::{CommandRunner, ExecError, ignore_missing};
+use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs, ignore_missing};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 pub(crate) use listener::Listener;
@@ -37,7 +36,7 @@ pub(crate) enum Vsock {
 
 impl Vsock {
     pub(crate) fn of_host() -> Self {
-        if Path::new("/dev/vhost-vsock").exists() {
+        if fs::exists("/dev/vhost-vsock") {
             return Vsock::Kernel;
         }
         find_program("vhost-device-vsock").map_or(Vsock::Absent, Vsock::Program)
@@ -46,7 +45,7 @@ impl Vsock {
 
 /// Whether a helper program provides vsock for the guest with this runtime directory, even if it has exited.
 pub(crate) fn has_program(directory: &Path) -> bool {
-    directory.join(SOCKETS).exists()
+    fs::exists(directory.join(SOCKETS))
 }
 
 /// Socket on which QEMU connects to the program.
@@ -82,7 +81,7 @@ impl Backend<'_> {
         let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
         let log = self.directory.join("vsock.log");
         make_directory(&self.directory.join(SOCKETS), self.user).map_err(failed)?;
-        ignore_missing(std::fs::remove_file(control(self.directory))).map_err(failed)?;
+        ignore_missing(fs::remove_file(control(self.directory))).map_err(failed)?;
         let user = self.user;
         let command = vec![
             "setpriv".to_owned(),
@@ -95,17 +94,17 @@ impl Backend<'_> {
             format!("--socket={}", control(self.directory).display()),
             format!("--uds-path={}", guest(self.directory).display()),
         ];
-        let null = File::open("/dev/null").map_err(failed)?.into();
+        let null = fs::open("/dev/null").map_err(failed)?.into();
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(&program, &control(self.directory), &log).await
     }
 }
 
 fn make_directory(path: &Path, user: u32) -> io::Result<()> {
-    match std::fs::DirBuilder::new().mode(0o700).create(path) {
+    block_in_place(|| match std::fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         Ok(()) | Err(_) => chown(path, Some(user), Some(user)),
-    }
+    })
 }
 
 #[cfg(test)]

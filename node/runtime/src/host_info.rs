@@ -41,7 +41,7 @@ impl HostInfo {
 }
 
 fn os_release() -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let text = crate::fs::read_to_string("/etc/os-release").unwrap_or_default();
     text.lines()
         .filter_map(|line| line.split_once('='))
         .map(|(key, value)| (key.to_owned(), value.trim_matches('"').to_owned()))
@@ -50,7 +50,7 @@ fn os_release() -> BTreeMap<String, String> {
 
 /// Returns a value of /proc/meminfo (proc(5)), in bytes.
 pub fn meminfo(key: &str) -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let text = crate::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find(|line| line.split(':').next() == Some(key))?;
     let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
     Some(kib * 1024)
@@ -58,7 +58,7 @@ pub fn meminfo(key: &str) -> Option<u64> {
 
 /// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without ZFS in the kernel.
 pub fn zfs_cache() -> u64 {
-    std::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| spare(&text))
+    crate::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| spare(&text))
 }
 
 /// Returns what a cache with these figures can give back.
@@ -72,7 +72,7 @@ fn spare(arcstats: &str) -> u64 {
 
 /// Returns the 1-minute load average.
 pub fn load1() -> f64 {
-    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let text = crate::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }
 

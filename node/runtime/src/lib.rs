@@ -22,7 +22,7 @@ mod backoff;
 pub mod clock;
 mod command;
 pub mod feed;
-mod fs;
+pub mod fs;
 mod gate;
 pub mod host_info;
 mod idle_cache;
@@ -45,7 +45,7 @@ pub use idle_cache::IdleCache;
 pub use keyed_locks::KeyedLocks;
 pub use shutdown::Shutdown;
 pub use supervisor::{OnExit, Supervisor};
-pub use task::{Panicked, Task, spawn, spawn_blocking};
+pub use task::{Panicked, Task, block_in_place, spawn, spawn_blocking};
 
 /// Any error that a supervised task may end with.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;

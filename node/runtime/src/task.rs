@@ -3,6 +3,7 @@
 use std::{any::Any, future::Future, marker::PhantomData, panic::AssertUnwindSafe};
 
 use futures_util::{FutureExt, future::BoxFuture};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 /// A task that panicked.
@@ -79,6 +80,25 @@ async fn run_blocking<T: 'static>(name: &'static str, work: Box<dyn FnOnce() -> 
     tokio::task::spawn_blocking(work).await.map(restore).map_err(|error| join_error(name, error))
 }
 
+/// Runs short blocking work, such as a few file calls, on the calling thread. If that is an async worker, its other tasks
+/// move to another thread first, so a hanging disk stops only the calling task.
+///
+/// All futures of that task wait, including its timeouts. Use [`spawn_blocking`] for work that must not delay them.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    let mut result = None;
+    block_in_place_erased(Box::new(|| result = Some(work())));
+    result.expect("the work has run")
+}
+
+fn block_in_place_erased(work: Box<dyn FnOnce() + '_>) {
+    let has_workers = Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers {
+        tokio::task::block_in_place(work);
+    } else {
+        work();
+    }
+}
+
 impl<T> Task<T> {
     /// The task's name.
     pub fn name(&self) -> &'static str {
@@ -129,6 +149,16 @@ mod tests {
         assert_eq!(panicked, Err::<(), _>(Panicked { name: "bad", message: "boom 1".into() }));
         let panicked = spawn_blocking("bad", || panic!("thud")).await;
         assert_eq!(panicked, Err::<(), _>(Panicked { name: "bad", message: "thud".into() }));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_one_blocks_in_place() {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let blocked = spawn("blocked", async move {
+            let _other = spawn("other", async move { sender.send(7) });
+            block_in_place(|| receiver.recv_timeout(std::time::Duration::from_secs(10)))
+        });
+        assert_eq!(blocked.join().await, Ok(Ok(7)));
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use basalt_host_checks::{DEADLINE, Host};
 use basalt_model::{NetworkName, StateView};
 use basalt_port::HostFacts;
 use basalt_port::doctor::Doctor;
-use basalt_runtime::{HostRunner, chain};
+use basalt_runtime::{HostRunner, chain, fs};
 use basalt_storage::image::reserve;
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Link, NOTE, WARNING};
@@ -29,7 +29,7 @@ pub struct NodeDoctor {
 
 impl NodeDoctor {
     pub fn new(state_dir: &Path, networks: &Arc<Networks>, backup_targets: &Arc<BackupTargets>) -> Self {
-        let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
+        let state_dir = fs::canonicalize(state_dir).unwrap_or_else(|_| state_dir.to_owned());
         NodeDoctor { state_dir, networks: networks.clone(), backup_targets: backup_targets.clone() }
     }
 

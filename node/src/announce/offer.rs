@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use basalt_model::member::Offer;
+use basalt_runtime::fs;
 use basalt_runtime::host_info::meminfo;
 
 /// Reads the capabilities of this host, which either `emulates` VMs or has KVM.
@@ -12,7 +13,7 @@ pub(super) fn read(emulates: bool) -> Offer {
 
 /// A kernel without a module, or without huge pages, does not have the corresponding files.
 fn of(root: &Path, emulates: bool, page_size: u64) -> Offer {
-    let text = |file: &str| std::fs::read_to_string(root.join(file)).unwrap_or_default();
+    let text = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
     let nests = |module: &str| matches!(text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");
     // Not `HugePages_Total`, which comes and goes with surplus pages.
     let pages: u64 = text("proc/sys/vm/nr_hugepages").trim().parse().unwrap_or(0);

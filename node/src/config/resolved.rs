@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use basalt_agent::network::ovn::config::Ovn;
+use basalt_runtime::{block_in_place, fs};
 use nix::unistd::{Gid, Group};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -80,7 +81,7 @@ impl TryFrom<Raw> for Config {
         if cgroup_prefix.is_empty() || !cgroup_prefix.chars().all(fits) || cgroup_prefix.starts_with('/') {
             mistakes.push(format!("cgroup_prefix: {cgroup_prefix:?} is not a relative path of plain names"));
         }
-        if let Some(file) = raw.image_ca_file.as_ref().filter(|file| !file.is_file()) {
+        if let Some(file) = raw.image_ca_file.as_ref().filter(|file| !fs::is_file(file)) {
             mistakes.push(format!("image_ca_file: {} is not a file", file.display()));
         }
         let log = raw.log.unwrap_or_else(|| "info,openraft=error".into());
@@ -144,11 +145,13 @@ fn address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAd
 }
 
 fn group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
-    let found = Group::from_name(name).ok().flatten();
-    if found.is_none() {
-        mistakes.push(format!("socket_group: this host has no group {name:?}"));
-    }
-    found.map(|group| group.gid)
+    block_in_place(|| {
+        let found = Group::from_name(name).ok().flatten();
+        if found.is_none() {
+            mistakes.push(format!("socket_group: this host has no group {name:?}"));
+        }
+        found.map(|group| group.gid)
+    })
 }
 
 /// Examples of log filters, for messages.

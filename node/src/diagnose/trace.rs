@@ -12,7 +12,7 @@ use basalt_ovn::topology;
 use basalt_ovn::trace::{self, End, Names, PROGRAM, PacketPath, Step};
 use basalt_port::PortError;
 use basalt_port::diagnostics::{Payload, Question};
-use basalt_runtime::{ExecError, Invocation, chain};
+use basalt_runtime::{ExecError, Invocation, block_in_place, chain};
 use basalt_types::diagnosis as wire;
 
 use super::Diagnostics;
@@ -70,26 +70,28 @@ impl Diagnostics {
 
     /// Writes the credentials for `ssl:` remotes to files, and returns the arguments that name them.
     fn credentials(&self, view: &basalt_model::ClusterState, remotes: &str) -> Result<Vec<String>, PortError> {
-        if !remotes.split(',').any(|remote| remote.trim().starts_with("ssl:")) {
-            return Ok(Vec::new());
-        }
-        let internal = |error: std::io::Error| PortError::Internal(format!("certificates for ovn-trace: {error}"));
-        let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.directory).map_err(internal)?;
-        let mut arguments = Vec::new();
-        for (key, option, name) in [
-            (cluster::NETWORK_OVN_CLIENT_KEY, "--private-key", "key.pem"),
-            (cluster::NETWORK_OVN_CLIENT_CERT, "--certificate", "certificate.pem"),
-            (cluster::NETWORK_OVN_CA_CERT, "--ca-cert", "ca.pem"),
-        ] {
-            let text = key.text(&view.config);
-            let text =
-                text.ok_or_else(|| PortError::Unavailable(format!("{key} is not set, and {remotes} needs it")))?;
-            let file = self.directory.join(name);
-            write(&file, text).map_err(internal)?;
-            arguments.push(format!("{option}={}", file.display()));
-        }
-        Ok(arguments)
+        block_in_place(|| {
+            if !remotes.split(',').any(|remote| remote.trim().starts_with("ssl:")) {
+                return Ok(Vec::new());
+            }
+            let internal = |error: std::io::Error| PortError::Internal(format!("certificates for ovn-trace: {error}"));
+            let mut builder = std::fs::DirBuilder::new();
+            builder.recursive(true).mode(0o700).create(&self.directory).map_err(internal)?;
+            let mut arguments = Vec::new();
+            for (key, option, name) in [
+                (cluster::NETWORK_OVN_CLIENT_KEY, "--private-key", "key.pem"),
+                (cluster::NETWORK_OVN_CLIENT_CERT, "--certificate", "certificate.pem"),
+                (cluster::NETWORK_OVN_CA_CERT, "--ca-cert", "ca.pem"),
+            ] {
+                let text = key.text(&view.config);
+                let text =
+                    text.ok_or_else(|| PortError::Unavailable(format!("{key} is not set, and {remotes} needs it")))?;
+                let file = self.directory.join(name);
+                write(&file, text).map_err(internal)?;
+                arguments.push(format!("{option}={}", file.display()));
+            }
+            Ok(arguments)
+        })
     }
 }
 

@@ -26,6 +26,7 @@ use basalt_model::{Cluster, Command, Fingerprint, MemberName, NodeId, ProposeErr
 use basalt_port::{JoinTicket, PortError};
 use basalt_raft::{NodeIdentity, pki};
 use basalt_runtime::clock::Clock;
+use basalt_runtime::{block_in_place, fs};
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -142,6 +143,7 @@ impl Admission {
             awaited: true,
             duty: Duty::Active,
             order: None,
+            planned: Default::default(),
             health: Health::Online,
             failure_domain: "default".into(),
             description: String::new(),
@@ -216,7 +218,7 @@ pub async fn ask(
 
 /// Deletes the stored attempt, after the identity has been written to disk.
 pub fn done(identity_dir: &Path) {
-    let _ = std::fs::remove_file(attempt_file(identity_dir));
+    let _ = fs::remove_file(attempt_file(identity_dir));
 }
 
 fn attempt_file(identity_dir: &Path) -> PathBuf {
@@ -225,22 +227,24 @@ fn attempt_file(identity_dir: &Path) -> PathBuf {
 
 /// Returns the attempt on disk if it is for this ticket, else creates a new one.
 fn attempt(identity_dir: &Path, ticket: &JoinTicket, name: &MemberName) -> Result<Attempt, PortError> {
-    use std::io::Write;
-    use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-    let io = |e: std::io::Error| PortError::Internal(format!("{}: {e}", identity_dir.display()));
-    let path = attempt_file(identity_dir);
-    let held = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
-    if let Some(held) = held.filter(|held| held.secret == ticket.secret && held.name == *name) {
-        return Ok(held);
-    }
-    let made = pki::node_request(name).map_err(|e| PortError::Internal(e.to_string()))?;
-    let attempt = Attempt { secret: ticket.secret.clone(), name: name.clone(), key: made.key, csr: made.csr };
-    let json = serde_json::to_vec(&attempt).map_err(|e| PortError::Internal(e.to_string()))?;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(identity_dir).map_err(io)?;
-    let mut file =
-        std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path).map_err(io)?;
-    file.write_all(&json).and_then(|()| file.sync_all()).map_err(io)?;
-    Ok(attempt)
+    block_in_place(|| {
+        use std::io::Write;
+        use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+        let io = |e: std::io::Error| PortError::Internal(format!("{}: {e}", identity_dir.display()));
+        let path = attempt_file(identity_dir);
+        let held = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
+        if let Some(held) = held.filter(|held| held.secret == ticket.secret && held.name == *name) {
+            return Ok(held);
+        }
+        let made = pki::node_request(name).map_err(|e| PortError::Internal(e.to_string()))?;
+        let attempt = Attempt { secret: ticket.secret.clone(), name: name.clone(), key: made.key, csr: made.csr };
+        let json = serde_json::to_vec(&attempt).map_err(|e| PortError::Internal(e.to_string()))?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(identity_dir).map_err(io)?;
+        let mut file =
+            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path).map_err(io)?;
+        file.write_all(&json).and_then(|()| file.sync_all()).map_err(io)?;
+        Ok(attempt)
+    })
 }
 
 async fn post_to(address: &str, ticket: &JoinTicket, body: Vec<u8>) -> Result<JoinReply, PortError> {

@@ -14,7 +14,7 @@ use basalt_model::{
     Cluster, ClusterState, Generation, InstanceId, NetworkName, NodeId, PoolName, ProjectName, StateView, VolumeId,
 };
 use basalt_pools::Pools;
-use basalt_runtime::{BoxError, Shutdown, spawn_blocking};
+use basalt_runtime::{BoxError, Shutdown, fs, spawn_blocking};
 use basalt_storage::confined::Tree;
 use sha2::{Digest, Sha256};
 
@@ -53,7 +53,7 @@ impl Records {
     /// Reads what was written before a restart. Without that, all records are written again.
     pub fn new(me: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
         let state_dir = pools.host().state_dir.clone();
-        let stored = std::fs::read(state_dir.join(FILE)).unwrap_or_default();
+        let stored = fs::read(state_dir.join(FILE)).unwrap_or_default();
         let written = serde_json::from_slice(&stored).unwrap_or_default();
         Records { me, cluster, pools, state_dir, written, late: BTreeSet::new() }
     }

@@ -2,9 +2,10 @@
 
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 
-use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
+use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor, fs};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{Checkup, ERROR, Examined};
 
@@ -12,18 +13,17 @@ use super::engine;
 use crate::adapter::doctor::examine_host;
 use crate::config::Config;
 
-/// Checks this host, whether its agent runs or not. Does not touch the state directory.
+/// Checks this host, whether its agent runs or not. Does not touch the state directory: the drivers create
+/// their directories in `scratch`.
 ///
 /// # Errors
 /// The drivers cannot be set up, which would also keep the agent from starting.
-pub async fn doctor(config: &Config) -> anyhow::Result<Checkup> {
-    // Drivers create their directories.
-    let scratch = tempfile::tempdir()?;
-    let probing = Config { state_dir: scratch.path().to_owned(), ..config.clone() };
+pub async fn doctor(config: &Config, scratch: &Path) -> anyhow::Result<Checkup> {
+    let probing = Config { state_dir: scratch.to_owned(), ..config.clone() };
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
     let built = engine::build(&probing, runner.clone(), &Supervisor::new(Shutdown::new()))?;
     let (_, facts) = engine::abilities(&probing, &built, &runner).await;
-    let state_dir = config.state_dir.canonicalize().unwrap_or_else(|_| config.state_dir.clone());
+    let state_dir = fs::canonicalize(&config.state_dir).unwrap_or_else(|_| config.state_dir.clone());
     let hostname = facts.hostname.clone();
     let mut checkup = examine_host(&state_dir, facts, false).await;
     checkup.hosts.insert(hostname, Examined::default());

@@ -18,7 +18,7 @@ use basalt_pools::Pools;
 use basalt_port::HostFacts;
 use basalt_qemu::QemuDriver;
 use basalt_runtime::host_info::HostInfo;
-use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
+use basalt_runtime::{CommandRunner, HostRunner, Supervisor, fs};
 use basalt_storage::StorageHost;
 use basalt_vm::Options;
 use futures_util::future::join_all;
@@ -98,7 +98,7 @@ pub(super) fn guarded(settings: &guard::Settings, supervisor: &Supervisor) -> an
 /// Connects to this host's switch; `None` if there is none and the configuration does not ask for one.
 pub(super) fn switch(config: &Config, host_network: bool) -> anyhow::Result<Option<Switch>> {
     let ovn = &config.ovn;
-    if !host_network || !(ovn.asked || ovn.switch.exists()) {
+    if !host_network || !(ovn.asked || fs::exists(&ovn.switch)) {
         return Ok(None);
     }
     Switch::connect(Remote::Unix(ovn.switch.clone())).map(Some).context("the host's switch")

@@ -16,7 +16,7 @@ use basalt_api::{Api, Origin};
 use basalt_model::secrets::Secrets;
 use basalt_model::{Cluster, Fingerprint, NodeId, keys};
 use basalt_raft::RaftCluster;
-use basalt_runtime::{OnExit, Shutdown};
+use basalt_runtime::{OnExit, Shutdown, block_in_place, fs};
 use futures_util::FutureExt;
 use tokio::net::{TcpListener, UnixListener};
 
@@ -38,7 +38,7 @@ pub(super) struct Listeners {
 impl Listeners {
     /// Removes the socket, so that clients fail at once instead of waiting for a server that is gone.
     pub(super) fn remove_socket(&self) {
-        let _ = std::fs::remove_file(&self.socket);
+        let _ = fs::remove_file(&self.socket);
     }
 }
 
@@ -55,11 +55,11 @@ pub(super) async fn open(
     let limits = Limits::within(files.map_or(1024, |(soft, _)| soft));
 
     let socket = config.state_dir.join("unix.socket");
-    let _ = std::fs::remove_file(&socket);
+    let _ = fs::remove_file(&socket);
     let unix = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    nix::unistd::chown(&socket, None, config.socket_group)
+    block_in_place(|| nix::unistd::chown(&socket, None, config.socket_group))
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
-    std::fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
+    fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
     let guard = RequestGuard::new(services.cluster.clone());
     let routes = guard.protect(basalt_api::router(api));
     let router = routes.clone().merge(guard.protect(control::routes(services)));
@@ -151,7 +151,7 @@ fn cluster_router(
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
-    let callers = Arc::new(Callers { cluster: services.cluster.clone(), known: Mutex::default() });
+    let callers = Arc::new(Callers { cluster: raft.clone(), known: Mutex::default() });
     let internal = Router::new()
         .merge(crate::peer::history::routes(api.history()))
         .merge(images::routes(services.image_cache.store.clone()))
@@ -191,8 +191,11 @@ async fn only_members(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let Some(caller) = callers.find(request.extensions().get::<Origin>()) else {
-        tracing::warn!("a certificate of the cluster's CA that belongs to no member was refused");
+    let origin = request.extensions().get::<Origin>();
+    let Some(caller) = callers.find(origin) else {
+        if !callers.was_replaced(origin) {
+            tracing::warn!("a certificate of the cluster's CA that belongs to no member was refused");
+        }
         return (http::StatusCode::FORBIDDEN, "not a member of this cluster").into_response();
     };
     request.extensions_mut().insert(caller);
@@ -201,12 +204,17 @@ async fn only_members(
 
 /// Finds members by their certificates. Searching all for each heartbeat would take quadratic time.
 struct Callers {
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<RaftCluster>,
     /// Only a hint: the state decides.
     known: Mutex<BTreeMap<Fingerprint, NodeId>>,
 }
 
 impl Callers {
+    fn was_replaced(&self, origin: Option<&Origin>) -> bool {
+        let Some(Origin::Cluster { certificate, .. }) = origin else { return false };
+        self.cluster.is_former_certificate(&certificate.fingerprint)
+    }
+
     fn find(&self, origin: Option<&Origin>) -> Option<Caller> {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let (view, shown) = (self.cluster.view(), &certificate.fingerprint);

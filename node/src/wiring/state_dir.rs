@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use basalt_runtime::block_in_place;
 use nix::fcntl::{Flock, FlockArg};
 
 /// Lock on the state directory, held while the node runs.
@@ -18,26 +19,28 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates the directory and locks it; `basaltd.pid` contains this process's pid.
 pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
-    // Other users may traverse the directory, because id-mapped containers must reach their roots, but not list it.
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o711)
-        .create(dir)
-        .with_context(|| format!("cannot make {}", dir.display()))?;
-    std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))?;
-    let path = dir.join("basaltd.pid");
-    let mut file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path)?;
-    let begun = Instant::now();
-    let mut lock = loop {
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => break lock,
-            // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
-            Err((given_back, _)) if begun.elapsed() < TIMEOUT => file = given_back,
-            Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    };
-    lock.set_len(0)?;
-    writeln!(lock, "{}", std::process::id())?;
-    Ok(Lock(lock))
+    block_in_place(|| {
+        // Other users may traverse the directory, because id-mapped containers must reach their roots, but not list it.
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o711)
+            .create(dir)
+            .with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o711))?;
+        let path = dir.join("basaltd.pid");
+        let mut file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path)?;
+        let begun = Instant::now();
+        let mut lock = loop {
+            match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+                Ok(lock) => break lock,
+                // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
+                Err((given_back, _)) if begun.elapsed() < TIMEOUT => file = given_back,
+                Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        };
+        lock.set_len(0)?;
+        writeln!(lock, "{}", std::process::id())?;
+        Ok(Lock(lock))
+    })
 }

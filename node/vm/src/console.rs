@@ -11,7 +11,7 @@ use basalt_driver::host::record::Directory;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, ignore_missing};
 use tokio::net::UnixStream;
 
 /// How much of the log is returned, in bytes.
@@ -56,8 +56,10 @@ pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
 
 /// Clears the log. The engine has the files open, and appends to them, wherever their ends are.
 pub fn clear(directory: &Directory) -> io::Result<()> {
-    let empty = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
-    ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(empty(name)))
+    block_in_place(|| {
+        let empty = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
+        ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(empty(name)))
+    })
 }
 
 /// Rotates the log if it has grown too large. Output printed between reading and truncating is lost.
@@ -75,15 +77,17 @@ pub fn rotate(directory: &Directory) -> io::Result<()> {
 }
 
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other?,
-    };
-    let from = file.metadata()?.len().saturating_sub(MAX_LOG);
-    file.seek(SeekFrom::Start(from))?;
-    let mut tail = Vec::new();
-    file.take(MAX_LOG).read_to_end(&mut tail)?;
-    Ok(tail)
+    block_in_place(|| {
+        let mut file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            other => other?,
+        };
+        let from = file.metadata()?.len().saturating_sub(MAX_LOG);
+        file.seek(SeekFrom::Start(from))?;
+        let mut tail = Vec::new();
+        file.take(MAX_LOG).read_to_end(&mut tail)?;
+        Ok(tail)
+    })
 }
 
 /// Attaches to the serial port of a running VM. Its engine serves one client at a time: the next one gets the guest's

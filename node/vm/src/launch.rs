@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basalt_driver::Error;
 use basalt_model::InstanceId;
-use basalt_runtime::{CommandRunner, ExecError, Invocation, chain};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, chain, fs};
 
 /// Enters the control groups before the program runs, so that all its memory is counted there. Standard input becomes
 /// descriptor 3.
@@ -32,7 +32,7 @@ pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
 
 /// Why a program failed, from its exit status file; `None` if it did not, or if that is unknown.
 pub fn failure(program: &str, status: &Path, log: &Path) -> Option<String> {
-    let status: u8 = std::fs::read_to_string(status).ok()?.trim().parse().ok()?;
+    let status: u8 = fs::read_to_string(status).ok()?.trim().parse().ok()?;
     let why = match status {
         0 => return None,
         137 => format!("{program} was killed (signal 9); check the kernel log for an out-of-memory kill"),
@@ -46,7 +46,7 @@ pub fn failure(program: &str, status: &Path, log: &Path) -> Option<String> {
 /// Waits until a program listens on its socket.
 pub async fn wait_for_socket(program: &str, socket: &Path, log: &Path) -> Result<(), ExecError> {
     let deadline = Instant::now() + LISTEN_TIMEOUT;
-    while !socket.exists() {
+    while !fs::exists(socket) {
         if Instant::now() > deadline {
             let source = io::Error::other(format!("it does not listen: {}", log_tail(log).trim()));
             return Err(ExecError::Io { program: program.to_owned(), source });
@@ -63,7 +63,7 @@ pub fn command_error(id: InstanceId, doing: &'static str) -> impl FnOnce(ExecErr
 
 /// The end of a program's log.
 pub fn log_tail(log: &Path) -> String {
-    let log = std::fs::read(log).unwrap_or_default();
+    let log = fs::read(log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
@@ -85,7 +85,8 @@ impl Launch<'_> {
     /// Returns once the program has been started. Whether it works shows on its socket and in its log.
     pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let failed = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
-        let log = File::options().create(true).append(true).mode(0o600).open(self.log).map_err(failed)?;
+        let log =
+            block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log)).map_err(failed)?;
         let errors = log.try_clone().map_err(failed)?;
         let groups = self.groups.iter().map(|path| path.to_string_lossy().into_owned());
         let invocation = Invocation::new("setsid")

@@ -8,6 +8,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Directory, Started};
 use basalt_driver::host::step;
 use basalt_model::{InstanceId, Timestamp};
+use basalt_runtime::fs;
 
 /// How long a killed process may take to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,13 +23,13 @@ pub fn user(id: InstanceId) -> u32 {
 /// The process that wrote its pid into the directory, if it is still the same one.
 pub fn process_of(directory: &Directory) -> Option<Process> {
     let path = directory.file("pid");
-    let process = Process::find(std::fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
+    let process = Process::find(fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
     names(process, &path).then_some(process)
 }
 
 /// Whether `path` is one of the process's arguments, as it is for the engine and the shell above it.
 fn names(process: Process, path: &Path) -> bool {
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let line = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
     let path = path.to_string_lossy();
     line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
 }
@@ -54,12 +55,12 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
 /// Time for which the CPUs of a VM have waited for one of the host, from the directory of its engine's threads.
 pub fn steal(threads: &Path) -> u64 {
     let waited = |thread: std::fs::DirEntry| {
-        let read = |name| std::fs::read_to_string(thread.path().join(name)).ok();
+        let read = |name| fs::read_to_string(thread.path().join(name)).ok();
         // As in `CPU 0/KVM`.
         read("comm").filter(|name| name.starts_with("CPU "))?;
         read("schedstat")?.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
-    std::fs::read_dir(threads).into_iter().flatten().flatten().filter_map(waited).sum()
+    fs::read_dir(threads).into_iter().flatten().flatten().filter_map(waited).sum()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use basalt_driver::host::interface_exists;
 use basalt_driver::{Attachment, Error, Link, Nic, SwitchPort, Traffic};
 use basalt_model::Mac;
 use basalt_model::device::Vlans;
-use basalt_runtime::{CommandRunner, ExecError, Invocation};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs};
 use serde::{Deserialize, Serialize};
 
 /// A tap, and the network that it belongs to.
@@ -129,7 +129,7 @@ impl Tap {
     /// The guest's interface of this name, as the host sees it: without addresses.
     pub fn link(&self, name: &str, mac: Mac) -> Link {
         let directory = Path::new("/sys/class/net").join(&self.host_name);
-        let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap_or_default();
+        let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
         let number = |name: String| read(&name).trim().parse().unwrap_or(0);
         let traffic = |direction: &str| {
             let count = |what: &str| number(format!("statistics/{direction}_{what}"));
@@ -160,7 +160,7 @@ impl Tap {
 /// The bridge does not filter VLANs: it would accept those of a port, and ignore them.
 fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
     let settings = Path::new("/sys/class/net").join(bridge).join("bridge");
-    let read = |name: &str| std::fs::read_to_string(settings.join(name)).ok()?.trim().parse::<u16>().ok();
+    let read = |name: &str| fs::read_to_string(settings.join(name)).ok()?.trim().parse::<u16>().ok();
     if read("vlan_filtering") != Some(1) {
         let why = format!("{bridge} does not filter VLANs: set vlan_filtering=1 on it");
         return Err(ExecError::Io { program: "bridge".into(), source: std::io::Error::other(why) });

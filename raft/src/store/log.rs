@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
+use basalt_runtime::block_in_place;
 use openraft::storage::{LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
@@ -53,45 +54,49 @@ pub(crate) const MAX_COMMAND: usize = 1 << 20;
 impl Log {
     /// Creates an empty log, in place of an existing one.
     pub(crate) fn create(dir: &Path, length: u64) -> Result<(), Error> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
-        for number in segment_numbers(dir)? {
-            let path = segment_path(dir, number);
-            fs::remove_file(&path).map_err(Error::io("remove", &path))?;
-        }
-        reserve::write_in_place(dir);
-        let path = segment_path(dir, 1);
-        spare::make(dir, &path, length).map_err(Error::io("create", &path))?;
-        let head = Head { number: 1, salt: rand::random(), first_sequence: 1 };
-        let file = open_segment(&path).map_err(Error::io("open", &path))?;
-        file.write_all_at(&head.encode(), 0).and_then(|()| file.sync_all()).map_err(Error::io("write", &path))
+        block_in_place(|| {
+            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
+            for number in segment_numbers(dir)? {
+                let path = segment_path(dir, number);
+                fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+            }
+            reserve::write_in_place(dir);
+            let path = segment_path(dir, 1);
+            spare::make(dir, &path, length).map_err(Error::io("create", &path))?;
+            let head = Head { number: 1, salt: rand::random(), first_sequence: 1 };
+            let file = open_segment(&path).map_err(Error::io("open", &path))?;
+            file.write_all_at(&head.encode(), 0).and_then(|()| file.sync_all()).map_err(Error::io("write", &path))
+        })
     }
 
     /// Reads the log and starts its writer thread.
     pub(crate) fn open(dir: &Path, length: u64, metrics: Metrics) -> Result<Self, Error> {
-        let Replayed { content, current, old, next_sequence } = replay(dir)?;
-        reserve::write_in_place(dir);
-        reserve::advise(dir);
-        let (spare, maker) = Spare::start(dir, length, current.length.saturating_sub(current.offset))
-            .map_err(Error::io("start the writer of", dir))?;
-        let queue = Arc::<Queue>::default();
-        let ops = Arc::clone(&queue);
-        let writer = Writer {
-            dir: dir.to_owned(),
-            current,
-            old: old.into(),
-            next_sequence,
-            hard_state: content.hard_state.clone(),
-            spare: Arc::clone(&spare),
-            metrics: metrics.clone(),
-        };
-        let writer = std::thread::Builder::new()
-            .name("raft-log".into())
-            .spawn(move || writer.run(&ops))
-            .map_err(Error::io("start the writer of", dir))?;
-        let threads = Mutex::new(vec![maker, writer]);
-        let log = Log(Arc::new(Shared { content: Mutex::new(content), queue, spare, metrics, threads }));
-        log.update_entry_count();
-        Ok(log)
+        block_in_place(|| {
+            let Replayed { content, current, old, next_sequence } = replay(dir)?;
+            reserve::write_in_place(dir);
+            reserve::advise(dir);
+            let (spare, maker) = Spare::start(dir, length, current.length.saturating_sub(current.offset))
+                .map_err(Error::io("start the writer of", dir))?;
+            let queue = Arc::<Queue>::default();
+            let ops = Arc::clone(&queue);
+            let writer = Writer {
+                dir: dir.to_owned(),
+                current,
+                old: old.into(),
+                next_sequence,
+                hard_state: content.hard_state.clone(),
+                spare: Arc::clone(&spare),
+                metrics: metrics.clone(),
+            };
+            let writer = std::thread::Builder::new()
+                .name("raft-log".into())
+                .spawn(move || writer.run(&ops))
+                .map_err(Error::io("start the writer of", dir))?;
+            let threads = Mutex::new(vec![maker, writer]);
+            let log = Log(Arc::new(Shared { content: Mutex::new(content), queue, spare, metrics, threads }));
+            log.update_entry_count();
+            Ok(log)
+        })
     }
 
     /// Whether users' commands may enter the log; if not, why.

@@ -9,12 +9,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::{Command, NodeId, codec};
+use basalt_runtime::fs;
 use openraft::EntryPayload;
 
 use super::content::Content;
@@ -223,7 +224,7 @@ fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
     DirBuilder::new().mode(0o700).create(&backup).map_err(Error::io("create", &backup))?;
     for number in segment_numbers(dir)?.into_iter().filter(|number| *number >= damage.segment) {
         let (from, to) = (segment_path(dir, number), segment_path(&backup, number));
-        fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(Error::io("write", &to))?;
+        std::fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(Error::io("write", &to))?;
     }
     sync_dir(&backup)?;
     sync_dir(dir)?;

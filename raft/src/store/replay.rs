@@ -1,11 +1,12 @@
 //! Reads a log from disk when it is opened.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::codec;
+use basalt_runtime::fs;
 use tracing::warn;
 
 use super::content::Content;

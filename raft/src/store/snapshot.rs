@@ -6,13 +6,14 @@
 //! It is written to a temporary file and renamed, so a crash leaves the old one or the new one. A reader holds the file
 //! open: it may be replaced while it is being sent.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Seek, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use basalt_model::{ClusterState, codec};
+use basalt_runtime::{block_in_place, fs};
 
 use crate::Error;
 use crate::identity::sync_dir;
@@ -122,7 +123,7 @@ impl Receiver {
     }
 
     pub(crate) fn write(&mut self, data: &[u8]) -> io::Result<()> {
-        self.file.write_all(data)
+        block_in_place(|| self.file.write_all(data))
     }
 
     /// Syncs and verifies the file, which may then be installed.
@@ -177,7 +178,7 @@ impl SnapshotFile {
 }
 
 fn private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+    block_in_place(|| OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path))
 }
 
 /// Writes to a file, and computes the checksum of what it has written.

@@ -4,7 +4,7 @@
 //! live state, and openraft is notified only once the file exists.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -126,7 +126,11 @@ impl StateMachine {
             self.settings = Version(index);
         }
         self.only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
-        Ok(self.state.apply(&command).map(|()| Applied { version: Version(index) }))
+        let answer = self.state.apply(&command).map(|()| Applied { version: Version(index) });
+        if let Some(id) = request.id() {
+            self.watchers.channels.proposals.applied(id, index, &answer);
+        }
+        Ok(answer)
     }
 
     fn publish(&mut self) {
@@ -206,6 +210,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
+        if let Some(applied) = &self.applied {
+            self.watchers.channels.proposals.reached(*applied.committed_leader_id());
+        }
         self.watchers.wake(self.settings, self.only_edits);
         Ok(())
     }
@@ -222,6 +229,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let work =
             basalt_runtime::spawn_blocking("raft-snapshot-install", move || snapshot::install(&dir, &file, &announced));
         self.state = work.await.map_err(io::Error::other)??;
+        self.watchers.channels.proposals.skipped();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.settings = Version(self.applied.as_ref().map_or(0, |id| id.index()));
@@ -232,8 +240,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(snapshot::open(&self.shared.dir)?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        open_snapshot(&self.shared.dir).await
     }
+}
+
+/// Uses another thread, because the engine's runtime has only one.
+async fn open_snapshot(directory: &Path) -> io::Result<Option<Snapshot>> {
+    let directory = directory.to_owned();
+    let opened = basalt_runtime::spawn_blocking("raft-snapshot-open", move || snapshot::open(&directory)).await;
+    let found = opened.map_err(io::Error::other)??;
+    Ok(found.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
@@ -243,11 +259,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
         // Normally prepared already, so that a full disk fails there without harm: a snapshot that cannot be built
         // stops the engine.
         let prepared = self.0.prepared.swap(false, Ordering::AcqRel);
-        if !prepared || snapshot::open(&self.0.dir)?.is_none() {
+        if !prepared || open_snapshot(&self.0.dir).await?.is_none() {
             self.write().await?;
         }
-        let found = snapshot::open(&self.0.dir)?.ok_or_else(|| io::Error::other("the snapshot is gone"))?;
-        Ok(Snapshot { meta: found.0, snapshot: found.1 })
+        open_snapshot(&self.0.dir).await?.ok_or_else(|| io::Error::other("the snapshot is gone"))
     }
 }
 

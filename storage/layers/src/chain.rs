@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -83,7 +83,7 @@ impl Chain {
 
     /// Reads the list in a directory.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        let layers: Vec<Layer> = serde_json::from_slice(&std::fs::read(directory.join(LIST))?)?;
+        let layers: Vec<Layer> = serde_json::from_slice(&fs::read(directory.join(LIST))?)?;
         Chain::of(directory, &layers).ok_or_else(|| invalid(format!("{} lists no layers", directory.display())))
     }
 
@@ -94,7 +94,7 @@ impl Chain {
         file.write_all(&serde_json::to_vec(&self.layers())?)?;
         file.sync_data()?;
         directory.sync_all()?;
-        std::fs::rename(new, self.directory.join(LIST))?;
+        fs::rename(new, self.directory.join(LIST))?;
         directory.sync_all()
     }
 
@@ -111,10 +111,10 @@ impl Chain {
     /// Removes the files that it does not list.
     pub fn remove_unlisted(&self) -> io::Result<()> {
         let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST.to_owned()]).collect();
-        for entry in std::fs::read_dir(&self.directory)? {
+        for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             if !listed.iter().any(|name| entry.file_name() == name.as_str()) {
-                ignore_missing(std::fs::remove_file(entry.path()))?;
+                ignore_missing(fs::remove_file(entry.path()))?;
             }
         }
         Ok(())
@@ -135,13 +135,15 @@ impl Chain {
     /// Refuses layers that refer to a data file. Programs open the chain as root, and QEMU, which has dropped its
     /// privileges by the time that it writes, could have named any file of the host.
     pub fn check(&self) -> io::Result<()> {
-        for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
-            let path = self.path(layer);
-            if field::<8>(&header(&File::open(&path)?)?, INCOMPATIBLE_FEATURES) & EXTERNAL_DATA_FILE != 0 {
-                return Err(invalid(format!("{} refers to an external data file", path.display())));
+        block_in_place(|| {
+            for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
+                let path = self.path(layer);
+                if field::<8>(&header(&File::open(&path)?)?, INCOMPATIBLE_FEATURES) & EXTERNAL_DATA_FILE != 0 {
+                    return Err(invalid(format!("{} refers to an external data file", path.display())));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Whether the chain has the same content without its top layer. Unflushed writes of a guest are not seen.

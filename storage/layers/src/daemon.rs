@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, Invocation, Streaming};
+use basalt_runtime::{CommandRunner, Invocation, Streaming, block_in_place};
 use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -94,11 +94,11 @@ impl Export {
         mountpoint: &Path,
         writable: bool,
     ) -> io::Result<Self> {
-        let open = |path: &Path| File::options().read(true).write(writable).open(path);
+        let open = |path: &Path| block_in_place(|| File::options().read(true).write(writable).open(path));
         if chain.top.format == Format::Raw {
             return Ok(Export { file: open(&chain.path(&chain.top))?, daemon: None });
         }
-        File::create_new(mountpoint)?;
+        block_in_place(|| File::create_new(mountpoint))?;
         let export = json!({
             "type": "fuse", "id": "disk", "node-name": chain.nodes(writable, Cache::default()).1,
             "mountpoint": mountpoint.to_string_lossy(), "writable": writable, "allow-other": "off",
@@ -107,7 +107,7 @@ impl Export {
         let file = open(mountpoint);
         // The open file keeps the export alive, and no mount remains to be cleaned up. This also fails if the daemon has
         // mounted it in another namespace, and the file is the empty mountpoint.
-        umount2(mountpoint, MntFlags::MNT_DETACH)?;
+        block_in_place(|| umount2(mountpoint, MntFlags::MNT_DETACH))?;
         Ok(Export { file: file?, daemon: Some(daemon) })
     }
 

@@ -19,7 +19,7 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{CustomVolume, InstanceGroup};
 use basalt_model::{ClusterState, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
-use basalt_runtime::host_info;
+use basalt_runtime::{fs, host_info};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -139,10 +139,10 @@ impl Copies {
     /// Reads what an earlier run has noted.
     pub(super) fn read(directory: PathBuf) -> Self {
         let note = |file: std::fs::DirEntry| {
-            let note = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+            let note = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
             Some((file.file_name().to_str()?.parse().ok()?, note))
         };
-        let files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
+        let files = fs::read_dir(&directory).into_iter().flatten().flatten();
         let notes = Mutex::new(files.filter_map(note).collect());
         Copies {
             directory,
@@ -277,7 +277,7 @@ impl Copies {
             let stays = is_kept(*id);
             if !stays {
                 // One that stays is forgotten after the next restart.
-                let _ = std::fs::remove_file(self.directory.join(id.to_string()));
+                let _ = fs::remove_file(self.directory.join(id.to_string()));
             }
             stays
         });

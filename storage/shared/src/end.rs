@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_model::{PoolName, VolumeId};
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, fs};
 use basalt_storage::StorageHost;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &Poo
 
 /// Ends the exports of all volumes. Later in the host's shutdown, there is no network to flush them through.
 pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
-    let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
     let mut ends = Vec::new();
     for pool in entries(&StorageHost::pools_dir(state_dir)) {
         let ids = entries(&pool.path().join("devices")).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -38,7 +38,7 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
 }
 
 async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Duration) -> io::Result<()> {
-    let base = pool.canonicalize()?;
+    let base = fs::canonicalize(pool)?;
     let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
     let (found, mapping) = (daemons(&directory)?, Mapping(&directory));
     if (!found.is_empty() || mapping.device().is_some()) && is_mount(&volume) {

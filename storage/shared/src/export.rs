@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
-use basalt_runtime::{Invocation, chain, ignore_missing};
+use basalt_runtime::{Invocation, block_in_place, chain, fs, ignore_missing};
 use basalt_storage::{Error, make_directory};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -77,9 +77,11 @@ impl Export<'_> {
 
     /// Whether the device can be used.
     pub(crate) fn is_up(&self) -> bool {
-        let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
-        let is_served = || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file());
-        self.device().is_symlink() && (self.mapping().device().is_some() || is_served())
+        block_in_place(|| {
+            let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
+            let is_served = || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file());
+            self.device().is_symlink() && (self.mapping().device().is_some() || is_served())
+        })
     }
 
     /// Maps an image, and returns whether the kernel can do that. The export must be closed.
@@ -105,7 +107,7 @@ impl Export<'_> {
     pub(crate) async fn start(&self, source: Source<'_>) -> Result<(), Error> {
         let step = "export image";
         self.backend.link().check_reachable()?;
-        let made = make_directory(&self.directory, 0o700).and_then(|()| std::fs::write(self.file(), b""));
+        let made = make_directory(&self.directory, 0o700).and_then(|()| fs::write(self.file(), b""));
         made.map_err(|error| self.backend.failed(step, error))?;
         let (mut node, writable) = match source {
             Source::Writable(image) => (self.backend.node(image, None), true),
@@ -148,7 +150,10 @@ impl Export<'_> {
 
     /// Lets users have the device.
     pub(crate) fn publish(&self) -> Result<(), Error> {
-        std::os::unix::fs::symlink("export", self.device()).map_err(|error| self.backend.failed("export image", error))
+        block_in_place(|| {
+            std::os::unix::fs::symlink("export", self.device())
+                .map_err(|error| self.backend.failed("export image", error))
+        })
     }
 
     /// Writes what the host has cached of the file system or the device.
@@ -185,7 +190,9 @@ impl Export<'_> {
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
         for _ in 0..BUSY_ATTEMPTS {
-            if self.unmap(false).await? && umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW) != Err(Errno::EBUSY) {
+            if self.unmap(false).await?
+                && block_in_place(|| umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW)) != Err(Errno::EBUSY)
+            {
                 return self.stop().await;
             }
             tokio::time::sleep(BUSY_PAUSE).await;
@@ -223,10 +230,10 @@ impl Export<'_> {
 
     async fn stop(&self) -> Result<(), Error> {
         let failed = |error| self.backend.failed("close image", error);
-        if std::fs::read_dir(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        if fs::read_dir(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());
         }
-        ignore_missing(std::fs::remove_file(self.device())).map_err(failed)?;
+        ignore_missing(fs::remove_file(self.device())).map_err(failed)?;
         if !self.unmap(true).await? {
             return Err(waiting());
         }
@@ -237,7 +244,7 @@ impl Export<'_> {
             }
         }
         // It fails once nothing is mounted there.
-        while umount2(&self.file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+        while block_in_place(|| umount2(&self.file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)).is_ok() {}
         Ok(())
     }
 
@@ -247,7 +254,7 @@ impl Export<'_> {
             return Err(Error::Busy { what: self.volume.display().to_string(), why: "it is still mounted".into() });
         }
         let all = [self.volume.clone(), self.directory.clone()];
-        let remove = move || all.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir_all(directory)));
+        let remove = move || all.iter().try_for_each(|directory| ignore_missing(fs::remove_dir_all(directory)));
         self.backend.blocking("remove directories", remove).await
     }
 }
@@ -261,12 +268,12 @@ fn pid_option(directory: &Path) -> String {
 }
 
 fn is_daemon(directory: &Path, pid: u32) -> bool {
-    let (line, own) = (std::fs::read(format!("/proc/{pid}/cmdline")), pid_option(directory));
+    let (line, own) = (fs::read(format!("/proc/{pid}/cmdline")), pid_option(directory));
     line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|argument| argument == own.as_bytes()))
 }
 
 /// Also finds a daemon whose start was interrupted before it wrote its pid.
 pub(crate) fn daemons(directory: &Path) -> io::Result<Vec<Process>> {
-    let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let pids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, SnapshotId};
+use basalt_runtime::fs;
 use basalt_storage::confined::{Tree, Visit};
 use basalt_storage::image::{ImageFiles, Job, Limits, reserve, unpack};
 use basalt_storage::{Content, Error, Images, Progress, disk};
@@ -82,7 +83,7 @@ impl SharedPool {
         let limits = Limits { bytes: reserve::spare(&into).await?, ..Limits::default() };
         let job = Job { place: "the state directory", files, into: &into, limits, progress };
         unpack::unpack(backend.runner(), job).await?;
-        let content = if into.join(disk::DISK).exists() { Content::Block } else { Content::Files };
+        let content = if fs::exists(into.join(disk::DISK)) { Content::Block } else { Content::Files };
         let mut draft = Draft::new(self, (object, Epoch::default()), content);
         if content == Content::Block {
             let to = draft.export().volume;

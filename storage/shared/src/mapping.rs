@@ -9,7 +9,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation, ignore_missing};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, fs, ignore_missing};
 
 use crate::link::LONG;
 
@@ -24,29 +24,31 @@ pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
 impl Mapping<'_> {
     /// Notes the image first, so that a device is found even if the agent is killed before it learns its name.
     pub(crate) fn begin(self, image: &str) -> io::Result<()> {
-        ignore_missing(std::fs::remove_file(self.0.join("mapped")))?;
-        ignore_missing(std::fs::remove_file(self.0.join("image")))?;
-        std::os::unix::fs::symlink(image, self.0.join("image"))
+        block_in_place(|| {
+            ignore_missing(std::fs::remove_file(self.0.join("mapped")))?;
+            ignore_missing(std::fs::remove_file(self.0.join("image")))?;
+            std::os::unix::fs::symlink(image, self.0.join("image"))
+        })
     }
 
     pub(crate) fn complete(self, device: &str) -> io::Result<()> {
-        std::os::unix::fs::symlink(device, self.0.join("mapped"))
+        block_in_place(|| std::os::unix::fs::symlink(device, self.0.join("mapped")))
     }
 
     pub(crate) fn device(self) -> Option<PathBuf> {
-        let device = self.0.join("mapped").read_link().ok()?;
+        let device = fs::read_link(self.0.join("mapped")).ok()?;
         self.has_image(device.to_str()?.strip_prefix(PREFIX)?).then_some(device)
     }
 
     fn has_image(self, number: &str) -> bool {
-        let read = |name| std::fs::read_to_string(format!("{BUS}/devices/{number}/{name}")).unwrap_or_default();
-        let image = self.0.join("image").read_link();
+        let read = |name| fs::read_to_string(format!("{BUS}/devices/{number}/{name}")).unwrap_or_default();
+        let image = fs::read_link(self.0.join("image"));
         image.is_ok_and(|image| image.as_os_str() == read("name").trim_end()) && read("current_snap").trim_end() == "-"
     }
 
     /// Returns the number of any device of the image.
     pub(crate) fn find(self) -> Option<String> {
-        let devices = std::fs::read_dir(format!("{BUS}/devices")).into_iter().flatten().flatten();
+        let devices = fs::read_dir(format!("{BUS}/devices")).into_iter().flatten().flatten();
         devices.filter_map(|device| device.file_name().into_string().ok()).find(|number| self.has_image(number))
     }
 
@@ -55,7 +57,7 @@ impl Mapping<'_> {
         while let Some(number) = self.find() {
             // Unlike `rbd unmap`, this needs neither Ceph's configuration nor udev, which may have ended in a shutdown.
             let single = format!("{BUS}/remove_single_major");
-            let file = if Path::new(&single).exists() { single } else { format!("{BUS}/remove") };
+            let file = if fs::exists(&single) { single } else { format!("{BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
             match runner.run(command.deadline(LONG)).await {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use basalt_model::{Epoch, InstanceId, VolumeId};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use basalt_storage::confined::Tree;
 use basalt_storage::{FoundVolume, Owner};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Records {
     /// Blocks.
     pub(crate) fn read(directory: PathBuf) -> io::Result<Self> {
         let mut all = BTreeMap::new();
-        let entries = match std::fs::read_dir(&directory) {
+        let entries = match fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             entries => Some(entries?),
         };
@@ -64,7 +64,7 @@ impl Records {
             let entry = entry?;
             let id = entry.file_name().to_str().and_then(|name| name.strip_suffix(".json")?.parse().ok());
             if let Some(id) = id {
-                all.insert(id, serde_json::from_slice(&std::fs::read(entry.path())?)?);
+                all.insert(id, serde_json::from_slice(&fs::read(entry.path())?)?);
             }
         }
         Ok(Records { directory, all: Mutex::new(all) })

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use basalt_runtime::fs;
 use basalt_storage::Error;
 
 use crate::export::Export;
@@ -80,7 +81,7 @@ impl SharedPool {
 
     /// Queues what an earlier process has left for the next sweep. Its images are garbage of their volumes.
     pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
-        let entries = std::fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
+        let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
         let left = entries.flatten().map(|entry| Dropped { directory: entry.path(), images: Vec::new() });
         lock(&self.scratch.dropped).extend(left);
         Ok(())

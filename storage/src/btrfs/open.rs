@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::{PoolName, keys};
-use basalt_runtime::{CommandRunner, Invocation, ignore_missing};
+use basalt_runtime::{CommandRunner, Invocation, block_in_place, fs, ignore_missing};
 
 use super::send::BtrfsStreams;
 use super::source::{self, Content, Source};
@@ -104,7 +104,7 @@ pub(crate) async fn remove(
 
 /// The version of the tools, or why this host cannot have such pools.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
-    if !Path::new("/dev/btrfs-control").exists() {
+    if !fs::exists("/dev/btrfs-control") {
         return Err("the kernel does not support btrfs".to_owned());
     }
     if !filesystem::kernel().is_ok_and(|found| found >= SINCE) {
@@ -192,7 +192,9 @@ impl Setup {
     async fn make(&self) -> Result<(), Error> {
         let mkfs = |disk: &Path| Invocation::new("mkfs.btrfs").arg("-q").arg(disk.display().to_string());
         let (path, size, own) = match &self.source {
-            Source::Device(device) if !device.exists() => return Err(Error::not_found(device.display().to_string())),
+            Source::Device(device) if !fs::exists(device) => {
+                return Err(Error::not_found(device.display().to_string()));
+            }
             // It is refused if there is anything on it.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
             Source::Directory(_) => return Ok(()),
@@ -203,10 +205,10 @@ impl Setup {
         made.and_then(|()| loop_file::make(&new, size)).map_err(|error| self.io("make file", error))?;
         if let Err(error) = self.run("make file system", mkfs(&new)).await {
             // The next attempt empties it.
-            let _ = std::fs::remove_file(&new);
+            let _ = fs::remove_file(&new);
             return Err(error);
         }
-        let stored = std::fs::rename(&new, path).and_then(|()| File::open(parent)?.sync_all());
+        let stored = fs::rename(&new, path).and_then(|()| block_in_place(|| File::open(parent)?.sync_all()));
         stored.map_err(|error| self.io("make file", error))?;
         tracing::info!(file = %path.display(), "created a btrfs file system for {}", self.place);
         Ok(())
@@ -278,11 +280,11 @@ impl Setup {
     fn remove_files(&self) -> io::Result<()> {
         match &self.source {
             Source::Directory(_) => Ok(()),
-            Source::Device(_) | Source::File { own: false, .. } => ignore_missing(std::fs::remove_dir(&self.directory)),
+            Source::Device(_) | Source::File { own: false, .. } => ignore_missing(fs::remove_dir(&self.directory)),
             Source::File { path, own: true, .. } => {
-                ignore_missing(std::fs::remove_dir(&self.directory))?;
-                ignore_missing(std::fs::remove_file(unfinished(path)))?;
-                ignore_missing(std::fs::remove_file(path))
+                ignore_missing(fs::remove_dir(&self.directory))?;
+                ignore_missing(fs::remove_file(unfinished(path)))?;
+                ignore_missing(fs::remove_file(path))
             }
         }
     }

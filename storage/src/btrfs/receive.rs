@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
 use basalt_runtime::feed::{self, Feed};
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{fs, spawn_blocking};
 use rustix::fs::renameat;
 use rustix::io::Errno;
 use tokio::io::AsyncRead;
@@ -95,7 +95,7 @@ impl BtrfsBuild {
         let receive = move || Receiver::new(&trees, &directory).and_then(|receiver| receiver.run(head, &mut stream));
         spawn_blocking("receive volume", receive).await?.map_err(|error| refused(&self.place, error))?;
         match attached.root() {
-            Some(root) if !root.path.is_dir() => {
+            Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
             }
             Some(_) | None => Ok(head.state),
@@ -214,7 +214,7 @@ impl<'a> Receiver<'a> {
 
 /// The path of a subvolume in a volume.
 pub(super) fn path_in(volume: &Path, holder: &OwnedFd, nested: &Nested) -> io::Result<PathBuf> {
-    let holder = std::fs::read_link(format!("/proc/self/fd/{}", holder.as_raw_fd()))?;
-    let holder = holder.strip_prefix(std::fs::canonicalize(volume)?).map_err(io::Error::other)?;
+    let holder = fs::read_link(format!("/proc/self/fd/{}", holder.as_raw_fd()))?;
+    let holder = holder.strip_prefix(fs::canonicalize(volume)?).map_err(io::Error::other)?;
     Ok(holder.join(&nested.name))
 }

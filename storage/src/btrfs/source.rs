@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Component, Path, PathBuf};
 
 use basalt_model::{PoolName, keys};
+use basalt_runtime::{block_in_place, fs};
 
 use crate::{Error, StorageHost, filesystem, loop_file};
 
@@ -48,7 +49,7 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
         return Err(bad(format!("source {source:?} is not an absolute path to a directory, a device or a file")));
     };
     let is_btrfs = |directory: &Path| filesystem::is_btrfs(directory).unwrap_or(false);
-    match std::fs::metadata(&path) {
+    match fs::metadata(&path) {
         Ok(found) if found.is_dir() && is_btrfs(&path) => Ok(Source::Directory(path)),
         Ok(found) if found.is_dir() => {
             Err(bad(format!("the directory {source} is not on btrfs: is its disk mounted?")))
@@ -84,21 +85,23 @@ pub(super) enum Content {
 impl Content {
     /// Looks for the mark of btrfs. It is written last when a file system is made.
     pub(super) fn of(path: &Path) -> io::Result<Self> {
-        const MARK: &[u8; 8] = b"_BHRfS_M";
-        let file = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Content::Nothing),
-            opened => opened?,
-        };
-        let found = file.metadata()?;
-        if found.is_file() && found.len() == 0 {
-            return Ok(Content::Nothing);
-        }
-        let mut mark = [0; MARK.len()];
-        match file.read_exact_at(&mut mark, (64 << 10) + 64) {
-            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-            Ok(()) if mark == *MARK => Ok(Content::Btrfs),
-            Ok(()) | Err(_) => Ok(Content::Other),
-        }
+        block_in_place(|| {
+            const MARK: &[u8; 8] = b"_BHRfS_M";
+            let file = match File::open(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Content::Nothing),
+                opened => opened?,
+            };
+            let found = file.metadata()?;
+            if found.is_file() && found.len() == 0 {
+                return Ok(Content::Nothing);
+            }
+            let mut mark = [0; MARK.len()];
+            match file.read_exact_at(&mut mark, (64 << 10) + 64) {
+                Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+                Ok(()) if mark == *MARK => Ok(Content::Btrfs),
+                Ok(()) | Err(_) => Ok(Content::Other),
+            }
+        })
     }
 }
 

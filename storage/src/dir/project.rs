@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use basalt_runtime::block_in_place;
 use rustix::fs::{major, minor};
 
 use super::limits::Limits;
@@ -28,18 +29,20 @@ impl Projects {
     /// Those of the file system that holds `base`, if they have quotas there. None if `base` itself is in a project:
     /// nothing of another one can be moved to a directory that hands on its own.
     pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
-        let (directory, device) = (File::open(base)?, std::fs::metadata(base)?.dev());
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-        if !is_limited(&mounts, (major(device), minor(device))) || call::project(&directory)? != 0 {
-            return Ok(None);
-        }
-        match call::quota(&directory, 1) {
-            Ok(_) => Ok(Some(Projects { directory })),
-            Err(error) => {
-                tracing::warn!(path = %base.display(), %error, "quotas cannot be used on this file system");
-                Ok(None)
+        block_in_place(|| {
+            let (directory, device) = (File::open(base)?, std::fs::metadata(base)?.dev());
+            let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+            if !is_limited(&mounts, (major(device), minor(device))) || call::project(&directory)? != 0 {
+                return Ok(None);
             }
-        }
+            match call::quota(&directory, 1) {
+                Ok(_) => Ok(Some(Projects { directory })),
+                Err(error) => {
+                    tracing::warn!(path = %base.display(), %error, "quotas cannot be used on this file system");
+                    Ok(None)
+                }
+            }
+        })
     }
 
     /// The project that everything in a directory belongs to. It gets one of its own if it has none.

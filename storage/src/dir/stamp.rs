@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, VolumeId};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
@@ -108,14 +108,14 @@ impl PoolStamp {
     pub(super) fn write(&self, base: &Path) -> io::Result<()> {
         let temp = base.join(NEW_POOL);
         // Left by an agent that was killed.
-        ignore_missing(std::fs::remove_file(&temp))?;
+        ignore_missing(fs::remove_file(&temp))?;
         write(&temp, self)?;
-        std::fs::rename(temp, Self::path(base))?;
+        fs::rename(temp, Self::path(base))?;
         File::open(base)?.sync_all()
     }
 
     pub(super) fn remove(base: &Path) -> io::Result<()> {
-        std::fs::remove_file(Self::path(base))
+        fs::remove_file(Self::path(base))
     }
 
     pub(super) fn path(base: &Path) -> PathBuf {
@@ -133,7 +133,7 @@ pub(super) fn lock(file: &Path) -> io::Result<File> {
 /// Whether somebody uses the pool that this file belongs to.
 pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
     // Network file systems only lock files that can be written, and kernels may refuse to write to a mounted device.
-    let is_file = std::fs::metadata(file)?.is_file();
+    let is_file = fs::metadata(file)?.is_file();
     let file = File::options().read(true).write(is_file).open(file)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(false),
@@ -187,7 +187,7 @@ fn ignore_unreadable<T>(found: io::Result<Option<T>>) -> io::Result<Option<T>> {
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match std::fs::read(path) {
+    match fs::read(path) {
         Ok(bytes) => {
             Ok(Some(serde_json::from_slice(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?))
         }
@@ -200,7 +200,7 @@ fn write<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
     let mut file = match File::create_new(path) {
         // Content from outside may have a link or a device of this name.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            std::fs::remove_file(path)?;
+            fs::remove_file(path)?;
             File::create_new(path)?
         }
         created => created?,

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 
 use super::error::refused;
 use super::rules::{ROOTFS, Refusal, Rules};
@@ -27,7 +27,7 @@ const KILL_GRACE: Duration = Duration::from_secs(1);
 /// Whether this host can unpack squashfs.
 pub fn readable() -> bool {
     let directories = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/bin", "/sbin"];
-    directories.iter().any(|directory| Path::new(directory).join(PROGRAM).exists())
+    directories.iter().any(|directory| fs::exists(Path::new(directory).join(PROGRAM)))
 }
 
 /// Checks the superblock: enough to distinguish a complete file from a truncated one.
@@ -69,7 +69,7 @@ pub(super) async fn extract(runner: &dyn CommandRunner, job: Job<'_>, mut rules:
         tokio::time::sleep(KILL_GRACE).await;
     }
     done?;
-    job.progress.add(std::fs::metadata(source).map_or(0, |found| found.len()));
+    job.progress.add(fs::metadata(source).map_or(0, |found| found.len()));
     let into = job.into.join(ROOTFS);
     spawn_blocking("remove devices", move || remove_devices(&into)).await?
 }

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use basalt_model::image::Format;
 use basalt_model::instance::Kind;
 use basalt_model::{Fingerprint, Timestamp};
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{fs, spawn_blocking};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
@@ -246,7 +246,7 @@ impl Import {
         let dir = self.store.inner.dir.clone();
         let install = move || {
             for (from, to) in &moves {
-                std::fs::rename(from, to)?;
+                fs::rename(from, to)?;
             }
             File::open(&dir)?.sync_all()
         };
@@ -262,7 +262,7 @@ pub(super) struct TemporaryFile(pub(super) PathBuf);
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // A single unlink is short enough to block for.
-        match std::fs::remove_file(&self.0) {
+        match fs::remove_file(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(path = %self.0.display(), %error, "temporary file not removed");
             }
@@ -279,7 +279,7 @@ async fn create(path: &Path) -> Result<tokio::fs::File, Error> {
 
 fn names(dir: &Path) -> Result<Vec<String>, Error> {
     let read = || -> io::Result<Vec<String>> {
-        std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+        fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     };
     read().map_err(|error| failed(dir, "list images", error))
 }
@@ -294,7 +294,7 @@ fn sweep(dir: &Path) -> Result<(), Error> {
     for name in all.iter().filter(|name| name.starts_with(IMPORT) || orphan(name)) {
         let path = dir.join(name);
         tracing::info!(path = %path.display(), "removing an unfinished upload");
-        std::fs::remove_file(&path).map_err(|error| failed(&path, "sweep upload", error))?;
+        fs::remove_file(&path).map_err(|error| failed(&path, "sweep upload", error))?;
     }
     Ok(())
 }

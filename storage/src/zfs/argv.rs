@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_runtime::Invocation;
+use basalt_runtime::{Invocation, fs};
 
 use super::names::{Dataset, text};
 
@@ -246,7 +246,7 @@ pub(super) enum Flavour {
 impl Flavour {
     /// The kernel's, if its control device exists.
     pub(super) fn detect() -> Self {
-        if Path::new("/dev/zfs").exists() { Flavour::Kernel } else { Flavour::Fuse }
+        if fs::exists("/dev/zfs") { Flavour::Kernel } else { Flavour::Fuse }
     }
 }
 

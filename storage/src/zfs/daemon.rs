@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use basalt_model::pool::ZFS_FUSE;
-use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 use rustix::fs::FlockOperation;
 
 use super::argv::{self, Flavour};
@@ -39,7 +39,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     match Flavour::detect() {
         Flavour::Kernel => {
             runner.run(argv::ping()).await.map_err(|error| error.to_string())?;
-            let version = std::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
+            let version = fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
             Ok(if version.is_empty() { "OpenZFS".to_owned() } else { version.trim().to_owned() })
         }
         Flavour::Fuse => {
@@ -48,7 +48,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
                 Ok(_) => return Ok(ZFS_FUSE.to_owned()),
                 Err(ExecError::Failed { .. } | ExecError::Deadline { .. } | ExecError::Io { .. }) => {}
             }
-            if !Path::new("/dev/fuse").exists() {
+            if !fs::exists("/dev/fuse") {
                 return Err("neither /dev/zfs nor /dev/fuse exists".to_owned());
             }
             match runner.run(Invocation::new(DAEMON).arg("--help").deadline(START)).await {
@@ -93,12 +93,12 @@ pub(super) async fn ensure(runner: &dyn CommandRunner, flavour: Flavour, place: 
 
 /// Removes the pid file of a daemon that was killed: the next one would refuse to start, without a word.
 fn remove_stale(pid_file: &Path) -> io::Result<()> {
-    let Ok(pid) = std::fs::read_to_string(pid_file) else { return Ok(()) };
-    let name = std::fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap_or_default();
+    let Ok(pid) = fs::read_to_string(pid_file) else { return Ok(()) };
+    let name = fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap_or_default();
     if name.trim() == DAEMON {
         return Ok(());
     }
-    match std::fs::remove_file(pid_file) {
+    match fs::remove_file(pid_file) {
         // Another agent was faster.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

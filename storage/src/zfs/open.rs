@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use basalt_model::{MemberName, PoolName, keys};
+use basalt_runtime::fs;
 
 use super::names::{DIRECTORIES, MEMBER, Names, POOL, STATE_DIR, text};
 use super::run::{Zfs, is_missing};
@@ -135,7 +136,7 @@ impl PoolSetup {
             return Ok(true);
         }
         let vdev = &self.locate(vdev)?;
-        if !vdev.try_exists().map_err(|error| self.io("look for source", error))? {
+        if !fs::try_exists(vdev).map_err(|error| self.io("look for source", error))? {
             return match self.storage.source {
                 Source::File { .. } => Ok(false),
                 Source::Device(_) | Source::Existing(_) => Err(Error::not_found(text(vdev))),
@@ -193,7 +194,7 @@ impl PoolSetup {
         let Some(vdev) = self.storage.vdev() else { return Ok(()) };
         let started = self.storage.is_being_made().map_err(|error| self.io("look for mark", error))?;
         let length = match &self.storage.source {
-            Source::File { path, .. } => std::fs::metadata(path).map_or(0, |found| found.len()),
+            Source::File { path, .. } => fs::metadata(path).map_or(0, |found| found.len()),
             // zpool itself refuses a device with anything on it.
             Source::Device(_) | Source::Existing(_) => 0,
         };

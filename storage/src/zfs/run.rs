@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation, ignore_missing, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, ignore_missing, spawn_blocking};
 
 use super::argv::{self, Scope};
 use super::names::{self, Dataset, Names};
@@ -68,7 +68,7 @@ impl Zfs {
     /// Makes sure that the pool is there, after something in it was not found.
     pub(super) async fn check_pool(&self) -> Result<(), Error> {
         let zpool = self.names.root.split('/').next().unwrap_or_default();
-        let is_imported = self.flavour == Flavour::Kernel && Path::new(ZPOOLS).join(zpool).exists();
+        let is_imported = self.flavour == Flavour::Kernel && fs::exists(Path::new(ZPOOLS).join(zpool));
         if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.gone()) }
     }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_model::{PoolName, keys};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 
 use super::names;
 use crate::dir::make_directory;
@@ -102,18 +102,20 @@ impl PoolStorage {
 
     /// Marks the vdev, durably, as being created: nothing on it is in use yet.
     pub(super) fn begin(&self) -> io::Result<()> {
-        make_directory(&self.import, 0o700)?;
-        File::create(self.mark())?.sync_all()?;
-        File::open(&self.import)?.sync_all()
+        block_in_place(|| {
+            make_directory(&self.import, 0o700)?;
+            File::create(self.mark())?.sync_all()?;
+            File::open(&self.import)?.sync_all()
+        })
     }
 
     pub(super) fn is_being_made(&self) -> io::Result<bool> {
-        self.mark().try_exists()
+        fs::try_exists(self.mark())
     }
 
     /// Removes the mark: the pool is complete.
     pub(super) fn made(&self) -> io::Result<()> {
-        ignore_missing(std::fs::remove_file(self.mark()))
+        ignore_missing(fs::remove_file(self.mark()))
     }
 
     fn mark(&self) -> PathBuf {
@@ -127,7 +129,7 @@ impl PoolStorage {
         if *own {
             make_directory(path.parent().unwrap_or(path), 0o700)?;
         }
-        match std::fs::metadata(path) {
+        match fs::metadata(path) {
             Ok(found) if !own && found.len() > 0 => Ok(()),
             Ok(_) | Err(_) => loop_file::make(path, *size),
         }
@@ -135,13 +137,15 @@ impl PoolStorage {
 
     /// Prepares the directory from which the pool is imported: searching `/dev` or a directory of others would be slow.
     pub(super) fn link(&self, vdev: &Path) -> io::Result<()> {
-        make_directory(&self.import, 0o700)?;
-        if self.is_own() {
-            return Ok(());
-        }
-        let link = self.import.join("vdev");
-        ignore_missing(std::fs::remove_file(&link))?;
-        std::os::unix::fs::symlink(zpool::labelled(vdev)?, link)
+        block_in_place(|| {
+            make_directory(&self.import, 0o700)?;
+            if self.is_own() {
+                return Ok(());
+            }
+            let link = self.import.join("vdev");
+            ignore_missing(std::fs::remove_file(&link))?;
+            std::os::unix::fs::symlink(zpool::labelled(vdev)?, link)
+        })
     }
 
     /// The file with the path of a link that leads to the source device, whichever name the kernel gives it.
@@ -157,7 +161,7 @@ impl PoolStorage {
     /// The link that [`Self::remember_disk`] has chosen, if it still leads to our zpool. Disks are not searched by their
     /// labels, which clones have too, and which guests can write.
     pub(super) fn remembered_disk(&self) -> Option<PathBuf> {
-        let link = PathBuf::from(std::fs::read_to_string(self.stable_link_file()).ok()?);
+        let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)
     }
 
@@ -167,25 +171,25 @@ impl PoolStorage {
         if self.remembered_disk().is_some() || !self.is_on(source) {
             return Ok(());
         }
-        let device = std::fs::canonicalize(source)?;
+        let device = fs::canonicalize(source)?;
         // A disk without a serial number has only the second kind.
-        let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| std::fs::read_dir(links.join(kind)).ok());
+        let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links.join(kind)).ok());
         let mut all = directories.flatten().flatten().map(|entry| entry.path());
-        match all.find(|link| std::fs::canonicalize(link).is_ok_and(|target| target == device)) {
-            Some(link) => std::fs::write(self.stable_link_file(), names::text(&link)),
+        match all.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {
+            Some(link) => fs::write(self.stable_link_file(), names::text(&link)),
             None => Ok(()),
         }
     }
 
     /// Removes what we created around the vdev, and the file itself if it is at our default path.
     pub(super) fn remove(&self) -> io::Result<()> {
-        ignore_missing(std::fs::remove_file(self.mark()))?;
+        ignore_missing(fs::remove_file(self.mark()))?;
         match &self.source {
-            Source::File { path, own: true, .. } => ignore_missing(std::fs::remove_file(path)),
+            Source::File { path, own: true, .. } => ignore_missing(fs::remove_file(path)),
             Source::File { .. } | Source::Device(_) | Source::Existing(_) => {
-                ignore_missing(std::fs::remove_file(self.stable_link_file()))?;
-                ignore_missing(std::fs::remove_file(self.import.join("vdev")))?;
-                ignore_missing(std::fs::remove_dir(&self.import))
+                ignore_missing(fs::remove_file(self.stable_link_file()))?;
+                ignore_missing(fs::remove_file(self.import.join("vdev")))?;
+                ignore_missing(fs::remove_dir(&self.import))
             }
         }
     }

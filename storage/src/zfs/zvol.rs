@@ -18,7 +18,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{fs, spawn_blocking};
 
 use super::names::{self, Dataset};
 use super::{Flavour, ZfsStore, argv};
@@ -121,7 +121,7 @@ impl ZfsStore {
         block: Option<u64>,
     ) -> Result<(), Error> {
         let file = dataset.mount.join(disk::DISK);
-        let length = match std::fs::symlink_metadata(&file) {
+        let length = match fs::symlink_metadata(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             found => found.map_err(|error| self.io("look for disk", error))?.len(),
         };
@@ -142,7 +142,7 @@ impl ZfsStore {
             }
             disk::copy_data(&from, &to, length)?;
             to.sync_all()?;
-            std::fs::remove_file(file)
+            fs::remove_file(file)
         };
         spawn_blocking("write disk", copy).await?.map_err(|error| self.io("write disk", error))
     }

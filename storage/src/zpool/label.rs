@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::block_in_place;
+
 /// Offset of the label's list of names and values, and the length that is read: the name is the second entry.
 const LIST: u64 = 16 << 10;
 const ENOUGH: usize = 1 << 10;
@@ -46,15 +48,19 @@ fn partition(disk: &Path) -> Option<PathBuf> {
 }
 
 fn read(vdev: &Path) -> io::Result<Option<String>> {
-    let file = match File::open(vdev) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        other => other?,
-    };
-    let mut list = [0; ENOUGH];
-    match file.read_exact_at(&mut list, LIST) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory) => Ok(None),
-        other => other.map(|()| name(&list)),
-    }
+    block_in_place(|| {
+        let file = match File::open(vdev) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other?,
+        };
+        let mut list = [0; ENOUGH];
+        match file.read_exact_at(&mut list, LIST) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory) => {
+                Ok(None)
+            }
+            other => other.map(|()| name(&list)),
+        }
+    })
 }
 
 fn name(list: &[u8]) -> Option<String> {

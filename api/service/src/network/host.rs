@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
+use basalt_runtime::fs;
 use ipnet::IpNet;
 
 pub const SYS: &str = "/sys/class/net";
 
 /// Returns the interfaces of this host, except those of guests.
 pub fn host_interfaces() -> Vec<String> {
-    let Ok(entries) = std::fs::read_dir(SYS) else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(SYS) else { return Vec::new() };
     let names = entries.filter_map(|e| e.ok()?.file_name().into_string().ok());
     let mut names: Vec<String> = names.filter(|n| !n.starts_with("veth") && n != "bonding_masters").collect();
     names.sort();
@@ -26,7 +27,7 @@ pub(super) fn is_ours(name: &str) -> bool {
 
 /// Returns the bridge that an interface is a port of.
 pub(super) fn master(name: &str) -> Option<String> {
-    let link = std::fs::read_link(std::path::Path::new(SYS).join(name).join("master")).ok()?;
+    let link = fs::read_link(std::path::Path::new(SYS).join(name).join("master")).ok()?;
     Some(link.file_name()?.to_str()?.to_owned())
 }
 
@@ -46,7 +47,7 @@ pub fn addresses(select: impl Fn(&str) -> bool) -> Vec<IpNet> {
 pub(super) fn mtu(address: IpAddr) -> Option<u32> {
     let has_it = |name: &String| addresses(|other| other == name).iter().any(|net| net.addr() == address);
     let name = host_interfaces().into_iter().filter(|name| name != "lo" && !name.starts_with("bst")).find(has_it)?;
-    std::fs::read_to_string(format!("{SYS}/{name}/mtu")).ok()?.trim().parse().ok()
+    fs::read_to_string(format!("{SYS}/{name}/mtu")).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use basalt_model::keys::{bridge, instance, logical};
 use basalt_model::network::{Network, NetworkKind, nat_key, span};
 use basalt_model::{ProjectName, StateView};
+use basalt_runtime::fs;
 use basalt_types::Map;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rand::RngExt;
@@ -139,7 +140,7 @@ fn tunnel_mtu(view: &StateView) -> u32 {
 
 /// Whether this host has IPv6. The others are taken to be like it.
 fn has_ipv6() -> bool {
-    std::fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").is_ok_and(|disabled| disabled.trim() == "0")
+    fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").is_ok_and(|disabled| disabled.trim() == "0")
 }
 
 /// Returns the uplink of a logical network that names none: the only physical network open to the project.
@@ -181,7 +182,7 @@ fn used(view: &StateView) -> Vec<IpNet> {
         .flat_map(|n| [n.subnet4().map(IpNet::V4), n.subnet6().map(IpNet::V6)].into_iter().flatten());
     let members = view.members.values().flat_map(|member| member.addresses()).map(|own| IpNet::from(own.ip()));
     let routed = view.networks.values().flat_map(Network::routes);
-    let table = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let of_host = span::host_routes(&table).map(|(_, net)| IpNet::V4(net));
     networks.chain(routed).chain(members).chain(super::host::addresses(|_| true)).chain(of_host).collect()
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use basalt_model::network::NetworkKind;
 use basalt_model::{NetworkKey, Version, keys};
 use basalt_port::HostPart;
+use basalt_runtime::fs;
 use basalt_service::await_applied::limit;
 use basalt_service::network::host::{self, SYS, host_interfaces};
 use basalt_service::network::lease::leases;
@@ -60,7 +61,7 @@ async fn applied(call: HttpCall, part: String, version: String) -> Reply {
 }
 
 fn fact(name: &str, file: &str) -> Option<String> {
-    let text = std::fs::read_to_string(Path::new(SYS).join(name).join(file)).ok()?;
+    let text = fs::read_to_string(Path::new(SYS).join(name).join(file)).ok()?;
     Some(text.trim().to_owned())
 }
 
@@ -118,7 +119,7 @@ fn of_interface(name: &str) -> State {
 
 fn bridge(name: &str) -> Option<Bridge> {
     let number = |file: &str| fact(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
-    let mut upper: Vec<String> = std::fs::read_dir(Path::new(SYS).join(name).join("brif"))
+    let mut upper: Vec<String> = fs::read_dir(Path::new(SYS).join(name).join("brif"))
         .ok()?
         .filter_map(|e| e.ok()?.file_name().into_string().ok())
         .collect();

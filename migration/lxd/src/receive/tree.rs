@@ -70,7 +70,10 @@ pub(super) async fn receive(
     if is_instance { in_directory(&volume, keep).await } else { Ok(()) }
 }
 
-async fn in_directory(volume: &Path, work: fn(&Tree) -> io::Result<()>) -> Result<(), StepError> {
+async fn in_directory(
+    volume: &Path,
+    work: impl FnOnce(&Tree) -> io::Result<()> + Send + 'static,
+) -> Result<(), StepError> {
     let volume = volume.to_owned();
     let done = spawn_blocking("files beside a root", move || work(&Tree::open(&volume)?)).await;
     done.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| failed(&error))

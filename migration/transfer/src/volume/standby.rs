@@ -16,6 +16,7 @@ use basalt_model::keys::pool::transfer_rate;
 use basalt_model::member::Health;
 use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
 use basalt_pools::{Pools, VolumeGuard};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 use basalt_storage::{Point, Recurrence, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -281,7 +282,7 @@ pub async fn sweep(ctx: &Context) {
     let (view, pools) = (ctx.cluster.view(), &ctx.pools);
     let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
     let is_all = open.len() == view.pools.len();
-    let keepers = std::fs::read_dir(directory(pools)).into_iter().flatten().flatten();
+    let keepers = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
     let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
     for keeper in keepers {
         let states = states(pools, keeper);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use basalt_driver::Disk;
 use basalt_model::device::{Drive, Mount};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 
 /// Builds the disk for a host directory or file that a guest mounts. For `within` see [`source`]. `None` if there is no
@@ -42,7 +43,7 @@ pub(super) async fn is_block_device(source: &str) -> bool {
 fn is_missing(device: &str, source: &str) -> bool {
     let gone =
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
-    let missing = std::fs::metadata(source).is_err_and(|error| gone.contains(&error.kind()));
+    let missing = fs::metadata(source).is_err_and(|error| gone.contains(&error.kind()));
     if missing {
         tracing::info!(device, source, "skipping a disk whose source is not there");
     }
@@ -53,7 +54,7 @@ fn is_missing(device: &str, source: &str) -> bool {
 /// and for a file from a profile, which is more likely meant for containers. `own` says
 /// that the device is not from a profile.
 pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
-    let is_drive = match std::fs::metadata(&mount.source) {
+    let is_drive = match fs::metadata(&mount.source) {
         Ok(found) => found.file_type().is_block_device() || own && found.is_file(),
         Err(_) => false,
     };
@@ -65,10 +66,9 @@ pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
 fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathBuf, StepError> {
     let Some(directories) = within else { return Ok(source.into()) };
     // It may be mounted later.
-    let real = std::fs::canonicalize(source);
+    let real = fs::canonicalize(source);
     let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
-    let inside =
-        |directory: &String| std::fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
+    let inside = |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
     if directories.iter().any(inside) {
         Ok(real)
     } else {

@@ -5,6 +5,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use basalt_driver::DeviceFile;
 use basalt_model::device::{self, FileKind};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 use rustix::fs::{major, minor};
 
@@ -36,7 +37,7 @@ pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<Devi
 
 /// Returns the major and minor number of a device of this member.
 fn number(source: &str, kind: FileKind) -> io::Result<(u32, u32)> {
-    let found = std::fs::metadata(source)?;
+    let found = fs::metadata(source)?;
     let (is_kind, word) = match kind {
         FileKind::Character => (found.file_type().is_char_device(), "character"),
         FileKind::Block => (found.file_type().is_block_device(), "block"),

@@ -9,6 +9,7 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::{bridge, instance as keys};
 use basalt_model::network::port;
 use basalt_model::{InstanceId, Mac, StateView};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
@@ -129,7 +130,7 @@ fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -
     let network = view.network_on(&instance.project, nic);
     let network = network.filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
     let link = std::path::Path::new("/sys/class/net").join(tap);
-    let present = std::fs::read_to_string(link.join("mtu")).ok().filter(|_| link.join("master").exists());
+    let present = fs::read_to_string(link.join("mtu")).ok().filter(|_| fs::exists(link.join("master")));
     let (present, own) = (present.as_deref().map(str::trim), network.text(bridge::BRIDGE_MTU.name()));
     // The bridge may have spanned the cluster when the VM started.
     let mtu = if network.spans() { present.or(own) } else { present.filter(|_| present == own) }?;

@@ -5,6 +5,7 @@ use basalt_driver::host::interface_exists;
 use basalt_model::StateView;
 use basalt_model::device::{Ipvlan, Nic, Parent};
 use basalt_model::instance::Instance;
+use basalt_runtime::fs;
 use basalt_step::StepError;
 
 use crate::Context;
@@ -15,7 +16,7 @@ use crate::Context;
 /// Names the device, and what is missing on this member.
 pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
     for disk in &guest.disks {
-        if let Err(error) = disk.source.metadata() {
+        if let Err(error) = fs::metadata(&disk.source) {
             let (device, source) = (&disk.device, disk.source.display());
             return Err(StepError::Host(format!("device {device}: source: {source}: {error}")));
         }

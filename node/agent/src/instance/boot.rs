@@ -9,6 +9,7 @@ use std::io;
 use std::path::PathBuf;
 
 use basalt_model::InstanceId;
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
 /// Instances, each with its latest request when the agent first ran after the boot. A newer one says what its user has
@@ -33,7 +34,7 @@ struct Found {
 impl HostBoot {
     /// Returns the list of this boot. If the agent has not run since the boot, these are the ones that are down `now`.
     pub(super) fn down(&self, now: Down) -> Down {
-        let known = std::fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<Found>(&text).ok());
+        let known = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<Found>(&text).ok());
         let down = match known {
             Some(found) if found.boot == self.id => return found.down,
             Some(_) => now,

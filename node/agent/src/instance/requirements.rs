@@ -1,8 +1,6 @@
 //! What an instance needs to start. Without what its image needs, as the image's server says, an old system hangs in its
 //! init without a word.
 
-use std::path::Path;
-
 use basalt_model::instance::{Config, Engine, Instance, Kind};
 use basalt_model::keys::instance::{
     HARDWARE_NESTED, IMAGE, SECURITY_NESTING, SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
@@ -11,6 +9,7 @@ use basalt_model::keys::parse::{is_false, is_true};
 use basalt_model::member::Offer;
 use basalt_model::vm_rules::key_conflicts;
 use basalt_model::{ClusterState, microvm};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 
 /// Exists if the host has control groups of version 1 for systemd.
@@ -38,7 +37,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     }
     let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = Host {
-        old_groups: Path::new(SYSTEMD_GROUPS).exists(),
+        old_groups: fs::exists(SYSTEMD_GROUPS),
         offer: announced.and_then(|announced| announced.offer),
         runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
     };

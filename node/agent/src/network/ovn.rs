@@ -39,7 +39,7 @@ use basalt_model::network::{NetworkKind, port};
 use basalt_model::{Cluster, ClusterState, InstanceId, StateView, keys};
 use basalt_net::{Host, IfName};
 use basalt_ovn::vswitch::{BoundPort, Facts, MARK, Switch};
-use basalt_runtime::{CommandRunner, chain};
+use basalt_runtime::{CommandRunner, chain, fs};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -103,7 +103,7 @@ impl Overlay {
         if port::of(view, instance).is_empty() {
             return None;
         }
-        let there = std::path::Path::new("/sbin/ethtool").exists();
+        let there = fs::exists("/sbin/ethtool");
         (self.plain().await && !there)
             .then(|| "the switch's userspace datapath needs /sbin/ethtool: apt-get install ethtool".into())
     }

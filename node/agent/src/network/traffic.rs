@@ -14,6 +14,7 @@ use basalt_model::keys::project::LIMITS_TRAFFIC;
 use basalt_model::project::Project;
 use basalt_model::{ClusterState, NodeId, ProjectName, Timestamp};
 use basalt_port::{Traffic, clock};
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -79,7 +80,7 @@ impl Counts {
     }
 
     fn load(file: &Path) -> Counts {
-        let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        let read = fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?));
         read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, file = %file.display(), "cannot read the traffic sums; starting at zero");

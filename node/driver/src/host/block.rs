@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
+use basalt_runtime::{block_in_place, fs};
 use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 
 /// Major and minor number of a block device.
@@ -16,7 +17,7 @@ pub type BlockDevice = (u32, u32);
 /// # Errors
 /// There is no such disk: the file system is remote, in memory, or ZFS.
 pub fn disks_of(path: &Path) -> io::Result<BTreeSet<BlockDevice>> {
-    let found = std::fs::metadata(path)?;
+    let found = fs::metadata(path)?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
     // The files of btrfs, for example, do not have the number of its disk.
     let devices = if major(device) == 0 { devices_of_mount(path)? } else { vec![(major(device), minor(device))] };
@@ -25,33 +26,36 @@ pub fn disks_of(path: &Path) -> io::Result<BTreeSet<BlockDevice>> {
 
 fn whole_disk((major, minor): BlockDevice) -> io::Result<BlockDevice> {
     let directory = format!("/sys/dev/block/{major}:{minor}");
-    if !Path::new(&directory).join("partition").exists() {
+    if !fs::exists(Path::new(&directory).join("partition")) {
         return Ok((major, minor));
     }
     // The directory of a partition is in that of its disk.
-    let disk = std::fs::read_to_string(format!("{directory}/../dev"))?;
+    let disk = fs::read_to_string(format!("{directory}/../dev"))?;
     parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
 
 /// Returns the devices of a file system whose files do not have their number.
 fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
-    let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-    let (kind, source) = mount(&mounts, id).unwrap_or(("unknown", ""));
-    if kind != "btrfs" {
-        return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
-    }
-    // Not with its kind: callers would think that the directory is missing.
-    let found = std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
-    let device = found.rdev();
-    btrfs_devices(Path::new("/sys/fs/btrfs"), (major(device), minor(device)))
+    block_in_place(|| {
+        let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+        let (kind, source) = mount(&mounts, id).unwrap_or(("unknown", ""));
+        if kind != "btrfs" {
+            return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
+        }
+        // Not with its kind: callers would think that the directory is missing.
+        let found =
+            std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
+        let device = found.rdev();
+        btrfs_devices(Path::new("/sys/fs/btrfs"), (major(device), minor(device)))
+    })
 }
 
 /// Returns all devices of the Btrfs file system that has the device `number`.
 fn btrfs_devices(sysfs: &Path, number: BlockDevice) -> io::Result<Vec<BlockDevice>> {
-    for entry in std::fs::read_dir(sysfs)? {
-        let disks = std::fs::read_dir(entry?.path().join("devices")).into_iter().flatten();
-        let numbers = disks.filter_map(|disk| parse(&std::fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
+    for entry in fs::read_dir(sysfs)? {
+        let disks = fs::read_dir(entry?.path().join("devices")).into_iter().flatten();
+        let numbers = disks.filter_map(|disk| parse(&fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
         let numbers: Vec<BlockDevice> = numbers.collect();
         if numbers.contains(&number) {
             return Ok(numbers);

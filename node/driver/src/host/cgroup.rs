@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::fs;
+
 pub use files::Group;
 pub use limits::{Setting, live_settings, settings};
 
@@ -47,19 +49,19 @@ pub struct Layout {
 impl Layout {
     /// Reads the layout that this process sees.
     pub fn of_host() -> io::Result<Self> {
-        let mut layout = Self::parse(&std::fs::read_to_string("/proc/self/mountinfo")?);
+        let mut layout = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
         if let Some((mount, controllers)) = &mut layout.v2 {
-            let names = std::fs::read_to_string(mount.join("cgroup.controllers"))?;
+            let names = fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
             // The root has no such file.
-            let has_limit = |group: std::fs::DirEntry| group.path().join("memory.swap.max").exists();
-            layout.limits_swap = std::fs::read_dir(mount)?.flatten().any(has_limit);
+            let has_limit = |group: std::fs::DirEntry| fs::exists(group.path().join("memory.swap.max"));
+            layout.limits_swap = fs::read_dir(mount)?.flatten().any(has_limit);
             if !layout.v1.is_empty() {
                 // LXC sets no limits on version 2 while version 1 is mounted, too, and only its guests have this one.
                 controllers.remove("hugetlb");
             }
         }
-        for entry in std::fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten() {
+        for entry in fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten() {
             let name = entry?.file_name().to_string_lossy().into_owned();
             let size = name.strip_prefix("hugepages-").and_then(|size| size.strip_suffix("kB")?.parse::<u64>().ok());
             layout.hugepages.extend(size);

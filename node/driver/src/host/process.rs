@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use basalt_runtime::{block_in_place, fs};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -89,10 +90,10 @@ impl Process {
 
     /// Pids of the current children.
     pub fn children(self) -> Vec<u32> {
-        let Ok(tasks) = std::fs::read_dir(format!("/proc/{}/task", self.pid)) else { return Vec::new() };
+        let Ok(tasks) = fs::read_dir(format!("/proc/{}/task", self.pid)) else { return Vec::new() };
         let mut children = Vec::new();
         for task in tasks.flatten() {
-            let text = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
+            let text = fs::read_to_string(task.path().join("children")).unwrap_or_default();
             children.extend(text.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
         }
         children
@@ -100,7 +101,7 @@ impl Process {
 
     /// File name of the program, as the process sees it.
     pub fn program(self) -> Option<String> {
-        let path = std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
+        let path = fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
         Some(path.file_name()?.to_string_lossy().into_owned())
     }
 
@@ -157,9 +158,11 @@ impl PidFd {
 
 /// Reads a file of a process. Such files claim to be empty, so `read_to_string` alone would begin with tiny reads.
 fn read(pid: u32, file: &str) -> io::Result<String> {
-    let mut text = String::with_capacity(4096);
-    std::fs::File::open(format!("/proc/{pid}/{file}"))?.take(u64::MAX).read_to_string(&mut text)?;
-    Ok(text)
+    block_in_place(|| {
+        let mut text = String::with_capacity(4096);
+        std::fs::File::open(format!("/proc/{pid}/{file}"))?.take(u64::MAX).read_to_string(&mut text)?;
+        Ok(text)
+    })
 }
 
 /// Fields of `/proc/PID/stat` from the third on. The name before them may contain any character.

@@ -16,7 +16,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
-use basalt_runtime::{ignore_missing, replace_file};
+use basalt_runtime::{block_in_place, fs, ignore_missing, replace_file};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -99,8 +99,8 @@ impl Directory {
     pub fn run(&self) -> io::Result<Option<Run>> {
         let reboot = self.file("reboot.json");
         // Each look at a guest comes here, and a rename costs more than this even if there is nothing to rename.
-        if reboot.exists() {
-            ignore_missing(std::fs::rename(reboot, self.file("starting.json")))?;
+        if fs::exists(&reboot) {
+            ignore_missing(fs::rename(reboot, self.file("starting.json")))?;
         }
         let read = read(&self.file("starting.json")).and_then(|starting| match starting {
             Some(run) => Ok(Some(Run::in_progress(run))),
@@ -118,38 +118,40 @@ impl Directory {
     /// Whether a start is in progress, or was interrupted. Costs less than [`Self::run`].
     pub fn is_starting(&self) -> io::Result<bool> {
         // In this order, as the first becomes the second.
-        Ok(self.file("reboot.json").try_exists()? || self.file("starting.json").try_exists()?)
+        Ok(fs::try_exists(self.file("reboot.json"))? || fs::try_exists(self.file("starting.json"))?)
     }
 
     /// Records that a start begins.
     pub fn write_starting(&self, last: Option<Started>, starting: Starting) -> io::Result<()> {
         let path = self.file("starting.json");
-        ignore_missing(std::fs::remove_file(&path))?;
-        std::fs::write(path, serde_json::to_vec(&Run { last, starting: Some(starting) })?)
+        ignore_missing(fs::remove_file(&path))?;
+        fs::write(path, serde_json::to_vec(&Run { last, starting: Some(starting) })?)
     }
 
     /// Records the result of a start, or what was found instead.
     pub fn write_run(&self, last: Option<Started>) -> io::Result<()> {
-        // A start and an inspection of the same instance may both write this at once, so each uses a file of its own.
-        let next = self.file(&format!("run.{:?}.next", std::thread::current().id()));
-        let path = self.file("run.json");
-        ignore_missing(std::fs::remove_file(&next))?;
-        std::fs::write(&next, serde_json::to_vec(&Run { last, starting: None })?)?;
-        // A guest that reboots itself may copy the file at any moment, even after this program was killed here.
-        match renameat_with(CWD, &next, CWD, &path, RenameFlags::EXCHANGE) {
-            Ok(()) => ignore_missing(std::fs::remove_file(next))?,
-            // The first record, or a file system that cannot exchange files.
-            Err(_) => std::fs::rename(next, path)?,
-        }
-        ignore_missing(std::fs::remove_file(self.file("starting.json")))
+        block_in_place(|| {
+            // A start and an inspection of the same instance may both write this at once, so each uses a file of its own.
+            let next = self.file(&format!("run.{:?}.next", std::thread::current().id()));
+            let path = self.file("run.json");
+            ignore_missing(std::fs::remove_file(&next))?;
+            std::fs::write(&next, serde_json::to_vec(&Run { last, starting: None })?)?;
+            // A guest that reboots itself may copy the file at any moment, even after this program was killed here.
+            match renameat_with(CWD, &next, CWD, &path, RenameFlags::EXCHANGE) {
+                Ok(()) => ignore_missing(std::fs::remove_file(next))?,
+                // The first record, or a file system that cannot exchange files.
+                Err(_) => std::fs::rename(next, path)?,
+            }
+            ignore_missing(std::fs::remove_file(self.file("starting.json")))
+        })
     }
 
     /// Writes a file only if its content changes.
     pub fn write_if_changed(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.file(name);
-        match std::fs::read(&path) {
+        match fs::read(&path) {
             // Release 0.1.0 has left these files readable for all.
-            Ok(old) if old == text.as_bytes() && path.metadata()?.mode() & 0o077 == 0 => Ok(()),
+            Ok(old) if old == text.as_bytes() && fs::metadata(&path)?.mode() & 0o077 == 0 => Ok(()),
             Ok(_) => replace_without_sync(&path, text.as_bytes()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => replace_without_sync(&path, text.as_bytes()),
             Err(error) => Err(error),
@@ -158,7 +160,7 @@ impl Directory {
 
     /// Removes the directory, its stamp last: until then a repeated destroy finds the rest.
     pub fn remove(&self) -> io::Result<()> {
-        let entries = match std::fs::read_dir(&self.0) {
+        let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
@@ -168,18 +170,18 @@ impl Directory {
                 continue;
             }
             if entry.file_type()?.is_dir() {
-                std::fs::remove_dir_all(entry.path())?;
+                fs::remove_dir_all(entry.path())?;
             } else {
-                std::fs::remove_file(entry.path())?;
+                fs::remove_file(entry.path())?;
             }
         }
-        ignore_missing(std::fs::remove_file(self.file("runtime.json")))?;
-        ignore_missing(std::fs::remove_dir(&self.0))
+        ignore_missing(fs::remove_file(self.file("runtime.json")))?;
+        ignore_missing(fs::remove_dir(&self.0))
     }
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match std::fs::read(path) {
+    match fs::read(path) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {error}", path.display()))
         }),
@@ -189,11 +191,13 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 fn replace_without_sync(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let next = path.with_extension("next");
-    // Every user can traverse the directory, and a container's configuration has its environment.
-    let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-    io::Write::write_all(&mut file, bytes)?;
-    std::fs::rename(&next, path)
+    block_in_place(|| {
+        let next = path.with_extension("next");
+        // Every user can traverse the directory, and a container's configuration has its environment.
+        let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        io::Write::write_all(&mut file, bytes)?;
+        std::fs::rename(&next, path)
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, ignore_missing, spawn};
+use basalt_runtime::{Task, block_in_place, fs, ignore_missing, spawn};
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -61,7 +61,7 @@ impl Sockets {
     /// `directory` is the guest's runtime directory, where no one else can change anything.
     pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
         let mut listeners = self.listeners();
-        let is_there = path.symlink_metadata().is_ok_and(|found| [found.uid(), found.gid()] == owner);
+        let is_there = fs::symlink_metadata(path).is_ok_and(|found| [found.uid(), found.gid()] == owner);
         if is_there && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
             return Ok(());
         }
@@ -81,16 +81,18 @@ impl Sockets {
 }
 
 fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<UnixListener> {
-    // Addresses of sockets are short, unlike paths.
-    let opened = File::open(directory)?;
-    let next = PathBuf::from(format!("/proc/self/fd/{}/{NEXT}", opened.as_raw_fd()));
-    ignore_missing(std::fs::remove_file(&next))?;
-    let listener = Listener::bind(&next)?;
-    listener.set_nonblocking(true)?;
-    std::fs::set_permissions(&next, Permissions::from_mode(0o600))?;
-    lchown(&next, Some(user), Some(group))?;
-    std::fs::rename(directory.join(NEXT), path)?;
-    UnixListener::from_std(listener)
+    block_in_place(|| {
+        // Addresses of sockets are short, unlike paths.
+        let opened = File::open(directory)?;
+        let next = PathBuf::from(format!("/proc/self/fd/{}/{NEXT}", opened.as_raw_fd()));
+        ignore_missing(std::fs::remove_file(&next))?;
+        let listener = Listener::bind(&next)?;
+        listener.set_nonblocking(true)?;
+        std::fs::set_permissions(&next, Permissions::from_mode(0o600))?;
+        lchown(&next, Some(user), Some(group))?;
+        std::fs::rename(directory.join(NEXT), path)?;
+        UnixListener::from_std(listener)
+    })
 }
 
 async fn accept(listener: UnixListener, id: InstanceId, calls: mpsc::Sender<Call>) {

@@ -18,7 +18,7 @@ use std::io;
 use basalt_driver::error::CHANGE;
 use basalt_driver::host::interface_exists;
 use basalt_driver::{Error, GuestSpec};
-use basalt_runtime::{chain, ignore_missing};
+use basalt_runtime::{chain, fs, ignore_missing};
 
 use super::follow::{Failure, Failures, Follower, Hotplug, Spoiled};
 use super::plug::Running;
@@ -143,7 +143,7 @@ impl LxcDriver {
 /// Reads the parts of the guest's config. If a change has begun, gives the guest the devices of the config again.
 async fn held(running: &Running<'_>, directory: &Directory) -> Result<Parts, Error> {
     let read = |name| {
-        let text = std::fs::read_to_string(directory.file(name)).map_err(step(running.id, "read the config"))?;
+        let text = fs::read_to_string(directory.file(name)).map_err(step(running.id, "read the config"))?;
         Ok::<_, Error>(Parts::of(&text))
     };
     let mut held = read("config")?;
@@ -175,17 +175,17 @@ async fn held(running: &Running<'_>, directory: &Directory) -> Result<Parts, Err
 
 /// Whether a change has begun that is not complete: it is not known what the guest has.
 pub(super) fn is_changing(directory: &Directory) -> bool {
-    directory.file(BEGUN).exists()
+    fs::exists(directory.file(BEGUN))
 }
 
 /// Finishes a change whose config is applied.
 pub(super) fn forget_change(directory: &Directory) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(directory.file(BEGUN)))
+    ignore_missing(fs::remove_file(directory.file(BEGUN)))
 }
 
 /// Reads what this run of the guest does not get.
 fn read_spoiled(directory: &Directory, init: Process) -> Vec<Spoiled> {
-    let noted = std::fs::read(directory.file(SPOILED)).unwrap_or_default();
+    let noted = fs::read(directory.file(SPOILED)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<Spoiled>)>(&noted) {
         Ok((of, spoiled)) if of == init => spoiled,
         Ok(_) | Err(_) => Vec::new(),
@@ -194,7 +194,7 @@ fn read_spoiled(directory: &Directory, init: Process) -> Vec<Spoiled> {
 
 fn write_spoiled(directory: &Directory, init: Process, spoiled: &[Spoiled]) -> io::Result<()> {
     if spoiled.is_empty() {
-        ignore_missing(std::fs::remove_file(directory.file(SPOILED)))
+        ignore_missing(fs::remove_file(directory.file(SPOILED)))
     } else {
         directory.write_if_changed(SPOILED, &serde_json::to_string(&(init, spoiled))?)
     }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 
 /// Directory where LXC keeps a lock file for each container name it was ever given.
 fn locks(lxc_path: &Path) -> PathBuf {
@@ -10,5 +10,5 @@ fn locks(lxc_path: &Path) -> PathBuf {
 }
 
 pub(super) fn remove_lock(lxc_path: &Path, name: &str) -> std::io::Result<()> {
-    ignore_missing(std::fs::remove_file(locks(lxc_path).join(format!(".{name}"))))
+    ignore_missing(fs::remove_file(locks(lxc_path).join(format!(".{name}"))))
 }

@@ -19,7 +19,7 @@ use basalt_driver::Error;
 use basalt_driver::error::CHANGE;
 use basalt_driver::host::interface_exists;
 use basalt_model::InstanceId;
-use basalt_runtime::chain;
+use basalt_runtime::{chain, fs};
 use serde::{Deserialize, Serialize};
 
 use crate::device::{Device, Entry, Interface, changes, target};
@@ -148,7 +148,7 @@ impl Follower<'_> {
         let found = match &new.device {
             Device::Interface(interface) => self.check_interface(interface, new.device.waits_for_start(), old),
             Device::Disk(disk) => {
-                let error = disk.source.metadata().err();
+                let error = fs::metadata(&disk.source).err();
                 error.map(|error| Failure::Refused(format!("source: {}: {error}", disk.source.display())))
             }
             Device::Proxy(proxy) if proxy.listens_inside() => None,
@@ -263,8 +263,8 @@ fn is_no_bridge(interface: &str) -> bool {
     /// As in the kernel's `ARPHRD_ETHER`.
     const ETHERNET: &str = "1";
     let shown = Path::new("/sys/class/net").join(interface);
-    let Ok(kind) = std::fs::read_to_string(shown.join("type")) else { return false };
-    !shown.join("bridge").exists() && (kind.trim() != ETHERNET || shown.join("device").exists())
+    let Ok(kind) = fs::read_to_string(shown.join("type")) else { return false };
+    !fs::exists(shown.join("bridge")) && (kind.trim() != ETHERNET || fs::exists(shown.join("device")))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use basalt_driver::{GuestStatus, State};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::LxcDriver;
@@ -22,10 +22,10 @@ impl LxcDriver {
     /// Replaces the files of an lxcfs that has ended. Does nothing while another operation works on the guest.
     pub(super) async fn renew_lxcfs(&self, found: &GuestStatus) {
         let Some(init) = found.pid.filter(|_| found.state == State::Running).and_then(Process::find) else { return };
-        let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
+        let mounts = fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
         let (source, directory) = (&self.host.lxcfs, self.directory(found.id));
         let ended = ended(&mounts, &device(source));
-        if ended.is_empty() && !(directory.file(MISSING).exists() && lxcfs::runs(source)) {
+        if ended.is_empty() && !(fs::exists(directory.file(MISSING)) && lxcfs::runs(source)) {
             return;
         }
         let Some(_lock) = self.locks.try_lock(found.id) else { return };
@@ -52,7 +52,7 @@ impl LxcDriver {
                     failed(file, error);
                 }
             }
-            ignore_missing(std::fs::remove_file(directory.file(MISSING)))
+            ignore_missing(fs::remove_file(directory.file(MISSING)))
         } else {
             note_missing(&directory, init, &files)
         };
@@ -64,7 +64,7 @@ impl LxcDriver {
 
 /// Reads which files are missing in this run of the guest.
 fn missing(directory: &Directory, init: Process) -> Vec<String> {
-    let noted = std::fs::read(directory.file(MISSING)).unwrap_or_default();
+    let noted = fs::read(directory.file(MISSING)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<String>)>(&noted) {
         Ok((of, files)) if of == init => files,
         Ok(_) | Err(_) => Vec::new(),
@@ -77,8 +77,10 @@ fn note_missing(directory: &Directory, init: Process, files: &[String]) -> std::
 
 /// Number of the device that a directory is on, as in a mount table. Asks only the kernel: lxcfs may hang.
 fn device(directory: &Path) -> String {
-    let found = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
-    found.map(|found| format!("{}:{}", found.stx_dev_major, found.stx_dev_minor)).unwrap_or_default()
+    block_in_place(|| {
+        let found = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
+        found.map(|found| format!("{}:{}", found.stx_dev_major, found.stx_dev_minor)).unwrap_or_default()
+    })
 }
 
 /// Finds lxcfs's files in a guest's mount table that are not on `device`, where the present lxcfs is.

@@ -4,6 +4,7 @@
 use basalt_driver::host::stamps;
 use basalt_driver::{Error, State};
 use basalt_model::InstanceId;
+use basalt_runtime::fs;
 
 use super::LxcDriver;
 use crate::device::{Device, Entry, Parts};
@@ -28,7 +29,7 @@ impl LxcDriver {
             return refuse(why);
         }
         for other in stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other| other.id != id) {
-            let config = std::fs::read_to_string(self.directory(other.id).file("config")).unwrap_or_default();
+            let config = fs::read_to_string(self.directory(other.id).file("config")).unwrap_or_default();
             if let Some(why) = clash(&wanted, &shared(&config))
                 && self.status(&other, false).await.is_ok_and(|found| found.state != State::Stopped)
             {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use basalt_driver::host::interface_exists;
 use basalt_driver::{GuestStatus, State};
-use basalt_runtime::{ExecError, Invocation};
+use basalt_runtime::{ExecError, Invocation, fs};
 
 use super::LxcDriver;
 use crate::device::{Device, of_config};
@@ -22,7 +22,7 @@ impl LxcDriver {
     pub(super) async fn renew_answers(&self, found: &GuestStatus) {
         let id = found.id;
         let Some(init) = found.pid.filter(|_| found.state != State::Stopped).and_then(Process::find) else { return };
-        let config = std::fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
+        let config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
         // An interface that the host has lost may come back.
         let wanted: Vec<Answer> = answers(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
         if wanted.is_empty() {

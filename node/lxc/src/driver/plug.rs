@@ -5,7 +5,7 @@ use std::io;
 use async_trait::async_trait;
 use basalt_driver::host::interface_exists;
 use basalt_model::InstanceId;
-use basalt_runtime::{ExecError, Invocation, chain};
+use basalt_runtime::{ExecError, Invocation, chain, fs};
 
 use super::LxcDriver;
 use super::follow::Hotplug;
@@ -50,7 +50,7 @@ impl Hotplug for Running<'_> {
     }
 
     fn has_interface(&self, name: &str) -> bool {
-        let found = std::fs::read_to_string(format!("/proc/{}/net/dev", self.init.pid)).unwrap_or_default();
+        let found = fs::read_to_string(format!("/proc/{}/net/dev", self.init.pid)).unwrap_or_default();
         found.lines().any(|line| line.trim_start().split_once(':').is_some_and(|(one, _)| one == name))
     }
 }

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use basalt_driver::{Error, GuestStatus};
 use basalt_model::InstanceId;
 use basalt_model::device::Side;
+use basalt_runtime::fs;
 
 use super::{LxcDriver, step};
 use crate::device::{Device, of_config};
@@ -74,7 +75,7 @@ impl LxcDriver {
     /// Returns the proxies in the guest's config that no process serves.
     fn missing(&self, id: InstanceId, init: Process) -> Vec<Proxy> {
         let directory = self.directory(id);
-        let config = std::fs::read_to_string(directory.file("config")).unwrap_or_default();
+        let config = fs::read_to_string(directory.file("config")).unwrap_or_default();
         proxies(&config).filter(|proxy| !proxy.works(directory.path(), init)).collect()
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use basalt_driver::host::interface_exists;
 use basalt_driver::{Attachment, Container, Error, GuestSpec};
 use basalt_model::{Generation, InstanceId, Timestamp};
-use basalt_runtime::{ExecError, Invocation, ignore_missing, spawn_blocking};
+use basalt_runtime::{ExecError, Invocation, block_in_place, fs, ignore_missing, spawn_blocking};
 
 use super::cause::{Terms, cause};
 use super::change::{Outcome, forget_change};
@@ -59,7 +59,7 @@ impl LxcDriver {
             }
         };
         let stamp = stamp(guest, old.as_ref(), failure.is_some());
-        let profile = seccomp::profile(&guest.container()?.low_level);
+        let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
         let profile = has_start.then_some(profile);
         let is_stamped = old.as_ref() == Some(&stamp);
         let work = move || -> std::io::Result<()> {
@@ -74,7 +74,7 @@ impl LxcDriver {
         };
         let written = match is_stamped {
             // Little or nothing is written, which takes less time than another thread needs to begin.
-            true => work(),
+            true => block_in_place(work),
             // Waits for the disk.
             false => {
                 let written = spawn_blocking("lxc prepare", work).await;
@@ -112,14 +112,16 @@ impl LxcDriver {
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
         let failed = |error| step(id, "check the config")(error);
-        let created = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);
-        created.and_then(|mut created| created.write_all(config.as_bytes())).map_err(failed)?;
+        let write = || {
+            let mut created =
+                std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file)?;
+            created.write_all(config.as_bytes())
+        };
+        block_in_place(write).map_err(failed)?;
         let [path, rcfile] = [&self.lxc_path, &file].map(|path| path.to_string_lossy());
         let args = ["-P", &path, "-n", &name, "-s", "--rcfile", &rcfile, "-o", "/dev/stderr", "-l", "ERROR"];
         let read = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
-        ignore_missing(std::fs::remove_file(&file))
-            .and_then(|()| remove_lock(&self.lxc_path, &name))
-            .map_err(failed)?;
+        ignore_missing(fs::remove_file(&file)).and_then(|()| remove_lock(&self.lxc_path, &name)).map_err(failed)?;
         let Err(error) = read else { return Ok(()) };
         match error.stderr().lines().find_map(|line| line.split_once(" at line ")) {
             Some((_, line)) => Err(Error::Unsupported(format!("raw.lxc: LXC rejects the line {line}"))),
@@ -176,7 +178,7 @@ impl LxcDriver {
         self.load_profile(guest.container()?).await?;
         self.keep_modes(id, &config).await?;
         let listening = self.listen(id, &config)?;
-        let profile = seccomp::profile(&guest.container()?.low_level);
+        let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
         let written = write_config(&directory, &config, Some(&profile)).and_then(|()| forget_change(&directory));
         written.map_err(step(id, "write the config"))?;
         let files = guest.device_files.iter().map(|file| file.path.as_str());
@@ -228,7 +230,7 @@ impl LxcDriver {
     async fn run_engine(&self, id: InstanceId, directory: &Directory) -> Result<(), ExecError> {
         for name in ["monitor.pid", "lxc.log", "attach.log"] {
             // Left by an earlier start. If one cannot be removed, LXC will report why.
-            let _ = ignore_missing(std::fs::remove_file(directory.file(name)));
+            let _ = ignore_missing(fs::remove_file(directory.file(name)));
         }
         let invocation = seccomp::engine(directory, &self.programs.start)
             .args(self.engine_args(id, directory))
@@ -271,13 +273,13 @@ fn start_error(guest: &GuestSpec, directory: &Directory, error: ExecError) -> Er
 }
 
 fn log_head(directory: &Directory) -> String {
-    let log = std::fs::read(directory.file("lxc.log")).unwrap_or_default();
+    let log = fs::read(directory.file("lxc.log")).unwrap_or_default();
     String::from_utf8_lossy(&log[..log.len().min(LOG_HEAD)]).into_owned()
 }
 
 /// Whether the interface exists but is missing in `/sys`, which then was mounted in another network namespace.
 fn is_hidden(bridge: &str) -> bool {
-    interface_exists(bridge) && !Path::new("/sys/class/net").join(bridge).exists()
+    interface_exists(bridge) && !fs::exists(Path::new("/sys/class/net").join(bridge))
 }
 
 /// The stamp of a guest that has been prepared. If something failed, it claims no generation: the guest has neither all
@@ -302,5 +304,5 @@ fn write_config(directory: &Directory, config: &str, profile: Option<&str>) -> s
 }
 
 fn read_pid(path: &Path) -> Option<u32> {
-    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+    fs::read_to_string(path).ok()?.trim().parse().ok()
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use basalt_runtime::fs;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::process::Signal;
 
@@ -43,7 +44,7 @@ pub(super) async fn detach_after(process: Option<Process>, engine: Process, term
 
 /// Number of bytes that the process has read so far; 0 if the kernel does not count them.
 fn bytes_read(process: Process) -> u64 {
-    let counters = std::fs::read_to_string(format!("/proc/{}/io", process.pid)).unwrap_or_default();
+    let counters = fs::read_to_string(format!("/proc/{}/io", process.pid)).unwrap_or_default();
     let read = counters.lines().find_map(|line| line.strip_prefix("rchar:"));
     read.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(0)
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use basalt_model::device::{Proxy, Socket};
 use basalt_model::keys::proxy::{GID, UID};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
@@ -25,7 +25,7 @@ const DESCRIPTORS: &str = "/proc/self/fd";
 
 /// Opens the sockets of a proxy on the host, in the order of their ports. If one cannot be opened, the error names it.
 pub(super) fn on_host(proxy: &Proxy) -> io::Result<Vec<OwnedFd>> {
-    open(proxy, None, &File::open(DESCRIPTORS)?)
+    block_in_place(|| open(proxy, None, &File::open(DESCRIPTORS)?))
 }
 
 /// Does the same in the guest with this init.
@@ -99,9 +99,9 @@ fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io:
 
 /// Removes a socket on which nobody listens any more: its process was killed. With a `guest`, this thread is in it.
 fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
-    let is_socket = Path::new(path).symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && refuses(path)? {
-        ignore_missing(in_directory(path, guest, || std::fs::remove_file(path)))
+        ignore_missing(in_directory(path, guest, || fs::remove_file(path)))
     } else {
         Ok(())
     }
@@ -126,9 +126,12 @@ fn refuses(path: &str) -> io::Result<bool> {
 
 /// Device and inode of what the guest with this init has at `path`. `None` if that is nothing.
 pub(super) fn identity(init: Process, path: &str) -> Option<(u64, u64)> {
-    let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let root = rustix::fs::open(format!("/proc/{}/root", init.pid), flags | OFlags::DIRECTORY, Mode::empty()).ok()?;
-    let found = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
-    let found = File::from(found).metadata().ok()?;
-    Some((found.dev(), found.ino()))
+    block_in_place(|| {
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let root =
+            rustix::fs::open(format!("/proc/{}/root", init.pid), flags | OFlags::DIRECTORY, Mode::empty()).ok()?;
+        let found = openat2(&root, path, flags | OFlags::NOFOLLOW, Mode::empty(), ResolveFlags::IN_ROOT).ok()?;
+        let found = File::from(found).metadata().ok()?;
+        Some((found.dev(), found.ino()))
+    })
 }

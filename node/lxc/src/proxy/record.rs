@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::host::boot_id;
 use basalt_model::device::Side;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use serde::{Deserialize, Serialize};
 
 use super::listen::{remove_in_guest, remove_on_host};
@@ -39,8 +39,8 @@ impl Record {
     /// `directory` is the guest's runtime directory.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let directory = directory.join(DIRECTORY);
-        std::fs::create_dir_all(&directory)?;
-        std::fs::write(directory.join(self.process.pid.to_string()), serde_json::to_vec(self)?)
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join(self.process.pid.to_string()), serde_json::to_vec(self)?)
     }
 
     pub(super) fn runs(&self) -> bool {
@@ -66,13 +66,13 @@ impl Record {
             }
             None => {}
         }
-        ignore_missing(std::fs::remove_file(path))
+        ignore_missing(fs::remove_file(path))
     }
 }
 
 /// Returns the records of a guest's proxies, each with its path. `directory` is the guest's runtime directory.
 pub(super) fn records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
-    let entries = match std::fs::read_dir(directory.join(DIRECTORY)) {
+    let entries = match fs::read_dir(directory.join(DIRECTORY)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -80,7 +80,7 @@ pub(super) fn records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
     for entry in entries {
         let path = entry?.path();
         // A process that ran out of space before completing its record does not serve.
-        let record = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+        let record = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
         found.extend(record.map(|record| (path, record)));
     }
     Ok(found)

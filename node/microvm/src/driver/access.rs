@@ -10,6 +10,7 @@ use basalt_driver::{
     State,
 };
 use basalt_model::InstanceId;
+use basalt_runtime::fs;
 use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
 use basalt_vm::console;
 use basalt_vm::process::user;
@@ -76,7 +77,7 @@ impl GuestAccess for MicroDriver {
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        match std::fs::read(self.known(id)?.file(LOG)) {
+        match fs::read(self.known(id)?.file(LOG)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             read => read.map_err(step(id, "read the monitor log")),
         }
@@ -92,6 +93,11 @@ impl GuestFiles for MicroDriver {
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
         self.enter(id).await.ok()?.quiesce().await
     }
+
+    async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool {
+        let Ok(agent) = self.enter(id).await else { return false };
+        agent.prepare_replacement(existing, replacement).await
+    }
 }
 
 #[async_trait]
@@ -99,7 +105,7 @@ impl GuestCalls for MicroDriver {
     fn calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.sockets.calls()?;
         let all = instances(&self.host.root).unwrap_or_default();
-        for id in all.into_iter().filter(|id| self.host.directory(*id).file(VSOCK_DIRECTORY).exists()) {
+        for id in all.into_iter().filter(|id| fs::exists(self.host.directory(*id).file(VSOCK_DIRECTORY))) {
             if let Err(error) = self.open_calls(id) {
                 tracing::error!(%error, "a guest cannot use its API until it starts again");
             }

@@ -9,7 +9,7 @@ use basalt_driver::host::cgroup::{Group, Layout};
 use basalt_driver::host::record::{Directory, Stamp};
 use basalt_driver::host::step;
 use basalt_model::InstanceId;
-use basalt_runtime::{CommandRunner, spawn_blocking};
+use basalt_runtime::{CommandRunner, fs, spawn_blocking};
 use basalt_vm::agent::{Agent, Keys, Transport};
 use basalt_vmm::protocol::{VSOCK_DIRECTORY, VSOCK_SOCKET};
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ impl Host {
     }
 
     pub(super) fn record(&self, id: InstanceId) -> Result<Record, Error> {
-        let read = std::fs::read(self.directory(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let read = fs::read(self.directory(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.map_err(step(id, "read the VM's record"))
     }
 

@@ -11,7 +11,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Directory;
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
-use basalt_runtime::{Backoff, ignore_missing};
+use basalt_runtime::{Backoff, fs, ignore_missing};
 use basalt_vm::agent::run_script;
 use basalt_vm::process::kill;
 use basalt_vmm::protocol::Stage;
@@ -32,26 +32,26 @@ const MAX_RETRY: Duration = Duration::from_secs(1);
 
 /// Writes down whether the guest that is about to start is a `copy`.
 pub(super) fn note(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(directory.file(FAILURE)))?;
-    let Some(guest) = copy else { return ignore_missing(std::fs::remove_file(directory.file(FILE))) };
+    ignore_missing(fs::remove_file(directory.file(FAILURE)))?;
+    let Some(guest) = copy else { return ignore_missing(fs::remove_file(directory.file(FILE))) };
     let machine_id = guest.vm().map_err(io::Error::other)?.uuid.simple();
     directory.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
 }
 
 /// Whether the guest still takes itself for its source.
 pub(super) fn is_pending(directory: &Directory) -> bool {
-    directory.file(FILE).exists()
+    fs::exists(directory.file(FILE))
 }
 
 /// Why the last run was stopped, if the cause was a missing identity.
 pub(super) fn failure(directory: &Directory) -> Option<String> {
-    std::fs::read_to_string(directory.file(FAILURE)).ok()
+    fs::read_to_string(directory.file(FAILURE)).ok()
 }
 
 /// Gives a copy its identity as soon as its agent answers, or else stops it.
 pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
     let directory = host.directory(id);
-    let Ok(arguments) = std::fs::read_to_string(directory.file(FILE)) else { return };
+    let Ok(arguments) = fs::read_to_string(directory.file(FILE)) else { return };
     let why = match run(host, id, &arguments).await {
         Some(0) => match note(&directory, None) {
             Ok(()) => return,

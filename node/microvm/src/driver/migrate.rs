@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Lines, Migratable, Sending};
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, spawn};
+use basalt_runtime::{Task, block_in_place, spawn};
 use basalt_vm::launch::command_error;
 use basalt_vmm::protocol::{Request, Stage};
 
@@ -63,15 +63,21 @@ impl MicroDriver {
         lines: Lines,
         writes: bool,
     ) -> Result<(Box<dyn ByteStream>, Vec<DiskLine>), Error> {
-        let disks = self.host.record(id)?.hardware.disks;
-        let open = |(name, line): (String, Box<dyn ByteStream>)| {
-            let disk = disks.iter().find(|disk| disk.name == name);
-            let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
-            Ok((name, File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?, line))
-        };
-        let root = lines.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
-        let all = std::iter::once((ROOT.to_owned(), root)).chain(lines.volumes);
-        Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
+        block_in_place(|| {
+            let disks = self.host.record(id)?.hardware.disks;
+            let open = |(name, line): (String, Box<dyn ByteStream>)| {
+                let disk = disks.iter().find(|disk| disk.name == name);
+                let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
+                Ok((
+                    name,
+                    File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?,
+                    line,
+                ))
+            };
+            let root = lines.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
+            let all = std::iter::once((ROOT.to_owned(), root)).chain(lines.volumes);
+            Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
+        })
     }
 
     /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
@@ -168,5 +174,10 @@ impl Migratable for MicroDriver {
         self.running(id).await?;
         self.resume_guest(id).await?;
         self.host.monitor(id).notify("resume", Request::Stay).await
+    }
+
+    /// The monitor ends the migration when the guest resumes, and starts over at the next one.
+    async fn stay_paused(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await.map(drop)
     }
 }

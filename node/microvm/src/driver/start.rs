@@ -21,7 +21,7 @@ use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::keys::instance::{VM_INITRD, VM_KERNEL};
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, with_status_file};
 use basalt_vm::process::{process_of, started};
@@ -108,7 +108,7 @@ impl MicroDriver {
         }
         let files = vm.micro.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
         for (key, path) in files {
-            if let Some(path) = path.as_ref().filter(|path| !path.is_file()) {
+            if let Some(path) = path.as_ref().filter(|path| !fs::is_file(path)) {
                 return Err(Error::Host(format!("{key}: this member has no file {}", path.display())));
             }
         }
@@ -189,16 +189,16 @@ impl MicroDriver {
         let config = plan.hardware.config(guest, directory.path())?;
         let write = || {
             for name in [SOCKET, "pid", "status", CONFIG, BEHIND] {
-                ignore_missing(std::fs::remove_file(directory.file(name)))?;
+                ignore_missing(fs::remove_file(directory.file(name)))?;
             }
             // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
-            ignore_missing(std::fs::rename(directory.file(LOG), directory.file("vmm.log.old")))?;
-            std::fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
+            ignore_missing(fs::rename(directory.file(LOG), directory.file("vmm.log.old")))?;
+            fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
             if matches!(plan.source, Source::File(_)) {
-                File::create(directory.file(BEHIND))?;
+                fs::create(directory.file(BEHIND))?;
             }
             identity::note(&directory, if plan.is_copy { Some(guest) } else { None })?;
-            std::fs::write(directory.file(CONFIG), serde_json::to_vec(&config)?)?;
+            fs::write(directory.file(CONFIG), serde_json::to_vec(&config)?)?;
             // The monitor inherits it: we can connect at once, and notice if that ends before it answers.
             UnixListener::bind(directory.file(SOCKET))
         };

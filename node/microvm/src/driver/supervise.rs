@@ -11,7 +11,7 @@ use std::time::Duration;
 use basalt_driver::Event;
 use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, Task, chain, spawn};
+use basalt_runtime::{BoxError, Task, chain, fs, spawn};
 use basalt_vm::agent::{cd, mark_templates_written, read_access, set_clock};
 use basalt_vmm::protocol::{Notice, Request};
 use tokio::sync::mpsc;
@@ -91,7 +91,7 @@ impl Carers {
 async fn catch_up(host: &Host, id: InstanceId, process: Process) {
     identity::renew(host, id, process).await;
     let behind = host.directory(id).file(BEHIND);
-    if behind.exists() {
+    if fs::exists(&behind) {
         set_clock(id, || host.agent(id).ok()).await;
         // Its agent has not read its share again.
         let access = host.record(id).ok().and_then(|record| read_access(&record.state.join("config")));
@@ -100,7 +100,7 @@ async fn catch_up(host: &Host, id: InstanceId, process: Process) {
         {
             tracing::info!(instance = %id, error = chain(&error), "the guest API keeps its saved settings until the guest agent starts");
         }
-        let _ = std::fs::remove_file(behind);
+        let _ = fs::remove_file(behind);
     }
 }
 

@@ -3,7 +3,9 @@
 //! Processes of containers are visible too and may have any argument list. They are in other pid namespaces, and are
 //! skipped.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
+
+use basalt_runtime::fs;
 
 use super::argv;
 use crate::IfName;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
 use basalt_model::network::span::{PORT, host_routes, overhead};
-use basalt_runtime::chain;
+use basalt_runtime::{chain, fs};
 use ipnet::IpNet;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
@@ -121,7 +121,7 @@ impl Host {
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
             problems.push(format!("restart the instances whose addresses have changed: {}", chain(&error)));
         }
-        problems.extend(clash(spec, &std::fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
+        problems.extend(clash(spec, &fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default()));
         let mut known = locked(&self.spans.problems);
         if problems.is_empty() {
             known.remove(&spec.name);

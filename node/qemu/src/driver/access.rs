@@ -9,6 +9,7 @@ use basalt_driver::{
     ByteStream, Error, ExecRequest, GuestAccess, GuestFiles, GuestIo, GuestProcess, Links, Quiesced, State,
 };
 use basalt_model::InstanceId;
+use basalt_runtime::fs;
 use basalt_vm::agent::{Agent, Keys, SCRIPT_TIMEOUT, Transport, run_script};
 use basalt_vm::console;
 
@@ -95,6 +96,11 @@ impl GuestFiles for QemuDriver {
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
         self.agent(id).await.ok()?.quiesce().await
     }
+
+    async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool {
+        let Ok(agent) = self.agent(id).await else { return false };
+        agent.prepare_replacement(existing, replacement).await
+    }
 }
 
 #[async_trait]
@@ -116,7 +122,7 @@ impl GuestAccess for QemuDriver {
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        match std::fs::read(self.known(id)?.file("qemu.log")) {
+        match fs::read(self.known(id)?.file("qemu.log")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
             other => other.map_err(step(id, "read the QEMU log")),
         }

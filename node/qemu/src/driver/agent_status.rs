@@ -4,6 +4,7 @@
 //! that there was something, until the guest reboots.
 
 use basalt_driver::host::record::Directory;
+use basalt_runtime::fs;
 
 use super::CONNECT_TIMEOUT;
 use crate::qmp::{Qmp, QmpError, RingbufRead};
@@ -29,6 +30,6 @@ pub(super) async fn has_written(directory: &Directory) -> Result<bool, QmpError>
 /// Forgets about the agent, as the guest boots again. Returns whether it had begun its work; if that is unknown, it counts as so.
 pub(super) async fn end(directory: &Directory) -> bool {
     let has_written = has_written(directory).await.unwrap_or(true);
-    let was_recorded = std::fs::remove_file(directory.file(FILE)).is_ok();
+    let was_recorded = fs::remove_file(directory.file(FILE)).is_ok();
     has_written || was_recorded
 }

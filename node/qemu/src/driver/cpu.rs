@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::cpu::CpuModel;
+use basalt_runtime::fs;
 use tokio::sync::Mutex;
 
 use super::QemuDriver;
@@ -37,7 +38,7 @@ impl QemuDriver {
     /// What VMs can have of the host's processor. `None` if they are emulated.
     pub(super) async fn cpu(&self) -> Result<Option<Arc<HostCpu>>, Error> {
         let (Accelerator::Kvm, Some(qemu)) = (self.accelerator().await, probe::qemu()) else { return Ok(None) };
-        let installed = [qemu.as_path(), Path::new("/dev/kvm")].map(|path| path.metadata().ok()?.modified().ok());
+        let installed = [qemu.as_path(), Path::new("/dev/kvm")].map(|path| fs::metadata(path).ok()?.modified().ok());
         let mut known = self.known_cpu.0.lock().await;
         if known.as_ref().is_none_or(|(then, _)| *then != installed) {
             let found = HostCpu::query(self.expander(&qemu), HOST).await.map_err(no_answer)?;

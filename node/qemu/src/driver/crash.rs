@@ -7,25 +7,25 @@ use std::io;
 
 use basalt_driver::guest::CRASHED;
 use basalt_driver::host::record::Directory;
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 use basalt_vm::console::with_last_words;
 
 const FILE: &str = "crash";
 
 /// Writes down that the system of a guest has crashed.
 pub(super) fn begin(directory: &Directory) -> io::Result<()> {
-    std::fs::write(directory.file(FILE), with_last_words(directory, format!("{CRASHED} (panic)")))
+    fs::write(directory.file(FILE), with_last_words(directory, format!("{CRASHED} (panic)")))
 }
 
 /// Why the system of a running guest is down.
 pub(super) fn reported(directory: &Directory) -> Option<String> {
-    std::fs::read_to_string(directory.file(FILE)).ok().filter(|text| !text.is_empty())
+    fs::read_to_string(directory.file(FILE)).ok().filter(|text| !text.is_empty())
 }
 
 /// Forgets about a crash, as the guest boots again. Returns whether there was one.
 pub(super) fn end(directory: &Directory) -> io::Result<bool> {
-    let found = directory.file(FILE).exists();
-    ignore_missing(std::fs::remove_file(directory.file(FILE)))?;
+    let found = fs::exists(directory.file(FILE));
+    ignore_missing(fs::remove_file(directory.file(FILE)))?;
     Ok(found)
 }
 

@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use async_trait::async_trait;
 use basalt_layers::{Cache, Chain, Engine, Followed, Layer, is_layer_node};
 use basalt_model::{InstanceId, VolumeId};
-use basalt_runtime::BoxError;
+use basalt_runtime::{BoxError, block_in_place};
 use basalt_vm::process::process_of;
 use nix::fcntl::OFlag;
 
@@ -103,8 +103,10 @@ pub(super) async fn follow(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Resul
 
 /// Opens a layer as QEMU would, which accepts no other descriptor.
 fn open_layer(chain: &Chain, layer: &Layer, writable: bool, cache: Cache) -> std::io::Result<File> {
-    let flags = if cache.direct { OFlag::O_DIRECT } else { OFlag::empty() };
-    File::options().read(true).write(writable).custom_flags(flags.bits()).open(chain.path(layer))
+    block_in_place(|| {
+        let flags = if cache.direct { OFlag::O_DIRECT } else { OFlag::empty() };
+        File::options().read(true).write(writable).custom_flags(flags.bits()).open(chain.path(layer))
+    })
 }
 
 /// Removes the nodes of layers that the guest does not use, and returns the names of the others.

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use basalt_driver::{Disk, Error, Vm};
+use basalt_runtime::fs;
 
 use crate::hardware::Devices;
 use crate::vsock::Vsock;
@@ -43,8 +44,8 @@ pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
 /// Enables page merging in the kernel, unless the administrator has configured otherwise. It continues after the VM has
 /// stopped: others may rely on it.
 pub(super) fn begin(switch: &Path) -> std::io::Result<()> {
-    match std::fs::read_to_string(switch)?.trim() {
-        "0" => std::fs::write(switch, "1"),
+    match fs::read_to_string(switch)?.trim() {
+        "0" => fs::write(switch, "1"),
         _ => Ok(()),
     }
 }

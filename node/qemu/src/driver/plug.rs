@@ -14,7 +14,7 @@ pub(super) mod disks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use basalt_driver::error::CHANGE;
@@ -23,7 +23,7 @@ use basalt_driver::host::{interface_exists, step};
 use basalt_driver::{Error, GuestSpec, Vm};
 use basalt_model::InstanceId;
 use basalt_model::device::{NicBus, Passthrough, UsbFilter};
-use basalt_runtime::{BoxError, CommandRunner, chain};
+use basalt_runtime::{BoxError, CommandRunner, block_in_place, chain, fs};
 use basalt_vm::process::process_of;
 use basalt_vm::share;
 use serde_json::json;
@@ -276,8 +276,8 @@ impl Slots<'_> {
                     "type": "tap", "id": new.backend(), "ifname": interface.host_name,
                     "script": "no", "downscript": "no",
                 });
-                if Path::new(VHOST).exists() && interface.bus == NicBus::Virtio {
-                    let file = File::options().read(true).write(true).open(VHOST)?;
+                if fs::exists(VHOST) && interface.bus == NicBus::Virtio {
+                    let file = block_in_place(|| File::options().read(true).write(true).open(VHOST))?;
                     self.qmp.run_with(&Getfd { fdname: "vhost" }, Some(&file)).await?;
                     netdev["vhost"] = true.into();
                     netdev["vhostfd"] = "vhost".into();
@@ -305,7 +305,8 @@ impl Slots<'_> {
             }
             Device::Usb(usb) => {
                 passthrough::take(self.runner, &self.owner, HostDevice::Usb(usb.clone())).await?;
-                let (file, mut device) = (File::options().read(true).write(true).open(usb.file())?, new.frontend());
+                let file = block_in_place(|| File::options().read(true).write(true).open(usb.file()))?;
+                let mut device = new.frontend();
                 let opened_as = |name: String| {
                     device["hostdevice"] = name.into();
                     DeviceAdd { device }

@@ -13,7 +13,7 @@ use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_model::cpu::CpuModel;
 use basalt_model::keys::instance::HARDWARE_VERSION;
-use basalt_runtime::{ExecError, chain, spawn_blocking};
+use basalt_runtime::{ExecError, chain, fs, spawn_blocking};
 
 use super::{QemuDriver, merge, qmp_error};
 use crate::accelerator::Accelerator;
@@ -63,7 +63,7 @@ impl QemuDriver {
         let (tpm, watchdog, merges_memory) = (vm.tpm.clone(), vm.watchdog, vm.merges_memory);
         let queues = Some(vm.processors);
         let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.revision >= 2;
-        let overcommit = std::fs::read_to_string(merge::OVERCOMMIT).unwrap_or_default();
+        let overcommit = fs::read_to_string(merge::OVERCOMMIT).unwrap_or_default();
         let private_memory = merge::can_be_private(vm, &devices, &Vsock::of_host(), &overcommit);
         let devices = Devices {
             tpm,

@@ -14,6 +14,7 @@ use basalt_driver::host::step;
 use basalt_driver::{Error, GuestScreen, Vm};
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
+use basalt_runtime::{block_in_place, fs};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::{QemuDriver, qmp_error};
@@ -74,7 +75,7 @@ impl GuestScreen for QemuDriver {
             ScreenProtocol::Spice => SCREEN_SOCKET,
             ScreenProtocol::Vnc => VNC_SOCKET,
         });
-        if socket.exists() { Ok(socket) } else { Err(Error::Unsupported(self.without_screen(protocol).await)) }
+        if fs::exists(&socket) { Ok(socket) } else { Err(Error::Unsupported(self.without_screen(protocol).await)) }
     }
 
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
@@ -94,20 +95,22 @@ impl GuestScreen for QemuDriver {
 async fn take(qmp: &mut Qmp) -> Result<File, QmpError> {
     let picture = File::from(memfd_create("screenshot", MFdFlags::MFD_CLOEXEC).map_err(io::Error::from)?);
     // QEMU takes only a file that was opened as it would open it itself: for writing alone.
-    let target = File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd()))?;
+    let target = block_in_place(|| File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd())))?;
     qmp.run_on(&target, |filename| Screendump { filename, format: "png" }).await?;
     Ok(picture)
 }
 
 fn read(mut picture: File) -> io::Result<Vec<u8>> {
-    let length = picture.metadata()?.len();
-    if length > MAX_PICTURE {
-        let megabytes = length >> 20;
-        return Err(io::Error::other(format!("it is {megabytes} MiB: lower the screen resolution in the guest")));
-    }
-    let mut bytes = Vec::new();
-    picture.read_to_end(&mut bytes)?;
-    Ok(bytes)
+    block_in_place(|| {
+        let length = picture.metadata()?.len();
+        if length > MAX_PICTURE {
+            let megabytes = length >> 20;
+            return Err(io::Error::other(format!("it is {megabytes} MiB: lower the screen resolution in the guest")));
+        }
+        let mut bytes = Vec::new();
+        picture.read_to_end(&mut bytes)?;
+        Ok(bytes)
+    })
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
 use basalt_layers::Chain;
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{chain, ignore_missing, spawn_blocking};
+use basalt_runtime::{chain, fs, ignore_missing, spawn_blocking};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
 use basalt_vm::process::{process_of, started};
@@ -278,7 +278,7 @@ impl QemuDriver {
             processor: &processor,
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
-            vhost_net: Path::new(hardware::VHOST).exists(),
+            vhost_net: fs::exists(hardware::VHOST),
             serves_screen: self.serves_screen(&program, vm).await?,
             devices: &hardware.devices,
             layers: layers.as_ref(),
@@ -310,15 +310,15 @@ impl QemuDriver {
         record.write(&directory).map_err(step(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::FILE].into_iter().chain(sockets) {
-            ignore_missing(std::fs::remove_file(directory.file(name)))
+            ignore_missing(fs::remove_file(directory.file(name)))
                 .map_err(step(id, "remove the files of the previous start"))?;
         }
         for name in ["vsock", "tpm"] {
-            ignore_missing(std::fs::remove_dir_all(directory.file(name)))
+            ignore_missing(fs::remove_dir_all(directory.file(name)))
                 .map_err(step(id, "remove the files of the previous start"))?;
         }
         // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
-        ignore_missing(std::fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
+        ignore_missing(fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
             .map_err(step(id, "keep the previous log"))?;
         self.take_hardware(guest, devices).await?;
         if let Vsock::Program(program) = vsock {

@@ -6,6 +6,7 @@ use std::path::Path;
 use basalt_driver::{Disk, Error, GuestSpec, Nic};
 use basalt_model::device::{DiskBus, DiskIo, NicBus};
 use basalt_model::vm_rules::UnsavableDevice;
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -87,7 +88,7 @@ impl Device {
         match self {
             Device::Drive(drive) => !drive.readonly && drive.path == source,
             Device::FileSystem(shared) => {
-                !shared.readonly && source.canonicalize().is_ok_and(|root| shared.source.starts_with(root))
+                !shared.readonly && fs::canonicalize(source).is_ok_and(|root| shared.source.starts_with(root))
             }
             Device::Interface(_) | Device::Pci(_) | Device::Usb(_) => false,
         }

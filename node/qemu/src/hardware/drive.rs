@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::{Disk, Error, Medium, RemoteDisk, Vm};
 use basalt_layers::{Cache, Chain};
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
+use basalt_runtime::{block_in_place, fs};
 use basalt_vm::agent::cd;
 use basalt_vm::disk;
 use nix::fcntl::OFlag;
@@ -55,7 +56,7 @@ impl Drive {
 
     /// The layers that are listed for it now, if it consists of layers.
     pub(crate) fn layers(&self) -> io::Result<Option<Chain>> {
-        self.path.is_dir().then(|| Chain::read(&self.path)).transpose()
+        fs::is_dir(&self.path).then(|| Chain::read(&self.path)).transpose()
     }
 
     /// Its description, if QEMU opens it with a client of its own. Users choose the paths of other disks than the root disk.
@@ -82,7 +83,7 @@ impl Drive {
     /// A disk of the instance other than its root, in a VM of this revision.
     pub(crate) fn of_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
-        if disk.source.is_dir() {
+        if fs::is_dir(&disk.source) {
             let why = "path is missing: it specifies where the VM mounts the directory";
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
@@ -107,14 +108,16 @@ impl Drive {
     }
 
     fn of(name: &str, path: &Path, readonly: bool) -> io::Result<Self> {
-        let found = std::fs::metadata(path)?;
-        let block = found.file_type().is_block_device();
-        let kind = statfs(path)?.filesystem_type();
-        let direct = block || kind == EXT4_SUPER_MAGIC || kind == XFS_SUPER_MAGIC;
-        let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { found.len() };
-        let (name, path) = (name.to_owned(), path.to_owned());
-        let (medium, limits, io) = (Medium::default(), DiskLimits::default(), DiskIo::default());
-        Ok(Drive { name, path, readonly, block, direct, size, medium, limits, io })
+        block_in_place(|| {
+            let found = std::fs::metadata(path)?;
+            let block = found.file_type().is_block_device();
+            let kind = statfs(path)?.filesystem_type();
+            let direct = block || kind == EXT4_SUPER_MAGIC || kind == XFS_SUPER_MAGIC;
+            let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { found.len() };
+            let (name, path) = (name.to_owned(), path.to_owned());
+            let (medium, limits, io) = (Medium::default(), DiskLimits::default(), DiskIo::default());
+            Ok(Drive { name, path, readonly, block, direct, size, medium, limits, io })
+        })
     }
 
     /// Whether a guest that has one of the two need not lose it for the other. It never loses its root disk, nor one that
@@ -147,8 +150,10 @@ impl Drive {
 
     /// Opens the disk for a running QEMU, which takes only a file that was opened as it would open it itself.
     pub(crate) fn open(&self) -> io::Result<File> {
-        let flags = if self.direct { OFlag::O_DIRECT } else { OFlag::empty() };
-        File::options().read(true).write(!self.readonly).custom_flags(flags.bits()).open(&self.path)
+        block_in_place(|| {
+            let flags = if self.direct { OFlag::O_DIRECT } else { OFlag::empty() };
+            File::options().read(true).write(!self.readonly).custom_flags(flags.bits()).open(&self.path)
+        })
     }
 
     /// The host's side. QEMU opens the disk as `filename`.

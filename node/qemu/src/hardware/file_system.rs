@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use basalt_driver::{Disk, Error};
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -26,10 +27,10 @@ impl FileSystem {
     pub(super) fn of(disk: &Disk, path: &str) -> Result<Self, Error> {
         let device = &disk.device;
         let failed = |error| Error::Host(format!("device {device}: {}: {error}", disk.source.display()));
-        let root = disk.source.canonicalize().map_err(failed)?;
+        let root = fs::canonicalize(&disk.source).map_err(failed)?;
         // As the shell names it: without `//` and `/./`.
         let source: PathBuf = root.join(&disk.within).components().collect();
-        if !source.is_dir() {
+        if !fs::is_dir(&source) {
             let why = "a virtual machine can mount directories, but not single files";
             return Err(Error::Unsupported(format!("device {device}: source: {why}")));
         }

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::cpu::CpuModel;
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
 /// Flags that do not distinguish processors. KVM provides some of them everywhere. Others come with microcode updates
@@ -57,7 +58,7 @@ struct Model {
 
 impl Processor {
     pub(crate) fn of_host() -> Self {
-        Processor::parse(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
+        Processor::parse(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
     }
 
     pub(crate) fn parse(cpuinfo: &str) -> Self {

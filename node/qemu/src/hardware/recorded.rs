@@ -9,6 +9,7 @@ use std::path::Path;
 
 use basalt_driver::Vm;
 use basalt_model::instance::VM_HARDWARE;
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
 use super::place::Places;
@@ -61,7 +62,7 @@ impl Recorded {
     /// The recorded hardware, whether or not the VM will keep it.
     pub(crate) fn last(state: &Path) -> io::Result<Option<Self>> {
         let path = state.join(VM_HARDWARE);
-        let text = match std::fs::read(&path) {
+        let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
@@ -78,7 +79,7 @@ impl Recorded {
     /// Writes the record, unless it is there already. Blocks.
     pub(crate) fn write(&self, state: &Path) -> io::Result<()> {
         let (path, text) = (state.join(VM_HARDWARE), serde_json::to_vec(self)?);
-        if std::fs::read(&path).is_ok_and(|found| found == text) {
+        if fs::read(&path).is_ok_and(|found| found == text) {
             return Ok(());
         }
         basalt_runtime::replace_file(&path, &text)

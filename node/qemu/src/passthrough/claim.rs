@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use basalt_model::InstanceId;
 use basalt_model::hardware::PciAddress;
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
 use super::{Owner, UsbDevice, entries, file_name};
@@ -45,15 +46,14 @@ impl Claims {
         };
         change(&mut claim);
         let (path, next) = (self.0.join(key), self.0.join(format!(".{}", owner.id)));
-        let written =
-            std::fs::create_dir_all(&self.0).and_then(|()| std::fs::write(&next, serde_json::to_vec(&claim)?));
+        let written = fs::create_dir_all(&self.0).and_then(|()| fs::write(&next, serde_json::to_vec(&claim)?));
         written.map_err(failed)?;
         if present.is_some() {
-            return std::fs::rename(next, path).map_err(failed);
+            return fs::rename(next, path).map_err(failed);
         }
         // Unlike a new name, a link does not replace what another VM has just made.
         let linked = std::fs::hard_link(&next, path);
-        std::fs::remove_file(next).map_err(failed)?;
+        fs::remove_file(next).map_err(failed)?;
         linked.map_err(|error| self.read(key).map_or_else(|| failed(error), taken))
     }
 
@@ -64,11 +64,11 @@ impl Claims {
     }
 
     pub(super) fn remove(&self, key: &str) -> io::Result<()> {
-        std::fs::remove_file(self.0.join(key))
+        fs::remove_file(self.0.join(key))
     }
 
     fn read(&self, key: &str) -> Option<Claim> {
-        serde_json::from_slice(&std::fs::read(self.0.join(key)).ok()?).ok()
+        serde_json::from_slice(&fs::read(self.0.join(key)).ok()?).ok()
     }
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_model::device::GpuFilter;
 use basalt_model::hardware::{HardwareId, PciAddress};
+use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -63,7 +64,7 @@ impl PciDevice {
             ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
         };
         // A card that is split up shows its parts as functions, too. Each is a card for another VM.
-        let is_part = |address: &PciAddress| directory(sysfs, *address).join("physfn").exists();
+        let is_part = |address: &PciAddress| fs::exists(directory(sysfs, *address).join("physfn"));
         let is_beside = |address: &PciAddress| *address != card && address.shares_slot(card) && !is_part(address);
         let others = all.into_iter().filter(is_beside).filter(|_| !is_part(&card));
         let functions = std::iter::once(card).chain(others).map(|address| function(sysfs, address));
@@ -150,13 +151,13 @@ fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Ve
 
 fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
     let directory = directory(sysfs, address);
-    if !directory.exists() {
+    if !fs::exists(&directory) {
         return Err(format!("this member has no PCI device {address}: `lspci` lists the available ones"));
     }
     if is_of_class(sysfs, address, BRIDGE) {
         return Err(format!("{address} is a bridge: specify the device behind it"));
     }
-    let group = std::fs::read_link(directory.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
+    let group = fs::read_link(directory.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
     let group = group.ok_or_else(|| {
         format!(
             "this member has no IOMMU for {address}: enable VT-d or AMD-Vi in its firmware, and with an Intel processor boot it \
@@ -174,13 +175,13 @@ fn bind(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
 }
 
 fn unbind(sysfs: &Path, address: PciAddress) -> io::Result<()> {
-    std::fs::write(directory(sysfs, address).join("driver/unbind"), address.to_string())
+    fs::write(directory(sysfs, address).join("driver/unbind"), address.to_string())
 }
 
 /// Offers a function to the driver of this name, or to all drivers if that is empty.
 fn probe(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
-    std::fs::write(directory(sysfs, address).join("driver_override"), format!("{name}\n"))?;
-    std::fs::write(sysfs.join("bus/pci/drivers_probe"), address.to_string())
+    fs::write(directory(sysfs, address).join("driver_override"), format!("{name}\n"))?;
+    fs::write(sysfs.join("bus/pci/drivers_probe"), address.to_string())
 }
 
 fn directory(sysfs: &Path, address: PciAddress) -> PathBuf {
@@ -192,7 +193,7 @@ fn addresses(directory: &Path) -> Vec<PciAddress> {
 }
 
 fn driver(sysfs: &Path, address: PciAddress) -> Option<String> {
-    std::fs::read_link(directory(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
+    fs::read_link(directory(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
 }
 
 fn is_of_class(sysfs: &Path, address: PciAddress, beginning: &str) -> bool {

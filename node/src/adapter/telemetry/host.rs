@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use basalt_port::rates::Counters;
+use basalt_runtime::fs;
 
 /// Nanoseconds per unit of /proc/stat (`USER_HZ` is 100), and bytes per unit of /proc/diskstats.
 const TICK: u64 = 10_000_000;
 const SECTOR: u64 = 512;
 
 pub(super) fn counters() -> Counters {
-    let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let is_hardware = |class: &str, name: &str| Path::new(class).join(name).join("device").exists();
+    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let is_hardware = |class: &str, name: &str| fs::exists(Path::new(class).join(name).join("device"));
     let [read, written] = disks(&text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
     let links = text("/proc/net/dev");
     let [received, sent] = match interfaces(&links, |name| is_hardware("/sys/class/net", name)) {

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_runtime::{BoxError, CommandRunner, Invocation};
+use basalt_runtime::{BoxError, CommandRunner, Invocation, block_in_place};
 
 const PROGRAM: &str = "genisoimage";
 /// Size of the image in bytes, enough for the largest agent. It is constant: a VM that reboots, or migrates from
@@ -29,11 +29,11 @@ pub async fn write(runner: &dyn CommandRunner, state: &Path) -> Result<(), BoxEr
     check()?;
     let image = image(state);
     // It contains the key of the agent.
-    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&image)?;
+    let file = block_in_place(|| File::options().write(true).create(true).truncate(false).mode(0o600).open(&image))?;
     let [image, share] = [image, state.join("config")].map(|path| path.to_string_lossy().into_owned());
     runner.run(Invocation::new(PROGRAM).args(["-quiet", "-R", "-V", "incus-agent", "-o", &image, &share])).await?;
-    if file.metadata()?.len() > SIZE {
+    if block_in_place(|| file.metadata())?.len() > SIZE {
         return Err(io::Error::other(format!("the agent and its files take more than {} MiB", SIZE >> 20)).into());
     }
-    Ok(file.set_len(SIZE)?)
+    Ok(block_in_place(|| file.set_len(SIZE))?)
 }

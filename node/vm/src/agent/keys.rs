@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use basalt_model::InstanceId;
-use basalt_runtime::chain;
+use basalt_runtime::{block_in_place, chain, fs};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256,
@@ -83,7 +83,7 @@ fn generate(common_name: &str) -> Result<Identity, KeysError> {
 fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
     let read = |ending| {
         let path = directory.join(format!("{name}.{ending}"));
-        match std::fs::read_to_string(&path) {
+        match fs::read_to_string(&path) {
             // A file that a power failure left empty counts as missing.
             Ok(text) => Ok(Some(text).filter(|text| !text.is_empty())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -95,13 +95,15 @@ fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
 
 /// Writes the key first: the pair counts as complete once it has its certificate.
 fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> {
-    for (ending, text) in [("key", &pair.key), ("crt", &pair.certificate)] {
-        let path = directory.join(format!("{name}.{ending}"));
-        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-        written.map_err(|source| KeysError::File { doing: "write", path, source })?;
-    }
-    Ok(())
+    block_in_place(|| {
+        for (ending, text) in [("key", &pair.key), ("crt", &pair.certificate)] {
+            let path = directory.join(format!("{name}.{ending}"));
+            let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
+            let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+            written.map_err(|source| KeysError::File { doing: "write", path, source })?;
+        }
+        Ok(())
+    })
 }
 
 /// The host name in their certificates.

@@ -16,7 +16,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{block_in_place, fs, ignore_missing};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -66,7 +66,7 @@ pub enum ShareError {
 /// # Errors
 /// Neither package is installed.
 pub fn program() -> Result<&'static Path, ShareError> {
-    PROGRAMS.iter().map(Path::new).find(|path| path.is_file()).ok_or(ShareError::NoProgram)
+    PROGRAMS.iter().map(Path::new).find(|path| fs::is_file(path)).ok_or(ShareError::NoProgram)
 }
 
 /// Files that the agent writes into its guest when it starts.
@@ -210,7 +210,7 @@ pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
 
 /// Returns what the agent may ask of its host, as it finds it when it starts. `None` if the host has no agent.
 pub fn read_access(share: &Path) -> Option<Access> {
-    serde_json::from_slice(&std::fs::read(share.join(ACCESS)).ok()?).ok()
+    serde_json::from_slice(&fs::read(share.join(ACCESS)).ok()?).ok()
 }
 
 /// Replaces what the agent may ask of its host, from when it starts again.
@@ -231,7 +231,7 @@ impl Directory {
     /// A share that exists.
     fn of(share: &Path) -> Result<Self, ShareError> {
         let failed = |source| ShareError::File { path: share.to_owned(), source };
-        let owner = share.metadata().map_err(failed)?;
+        let owner = fs::metadata(share).map_err(failed)?;
         Ok(Directory { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
     }
 
@@ -241,12 +241,14 @@ impl Directory {
     }
 
     fn own(&self, path: &Path, mode: u32) -> io::Result<()> {
-        std::fs::set_permissions(path, Permissions::from_mode(mode))?;
-        chown(path, Some(self.owner.0), Some(self.owner.1))
+        block_in_place(|| {
+            std::fs::set_permissions(path, Permissions::from_mode(mode))?;
+            chown(path, Some(self.owner.0), Some(self.owner.1))
+        })
     }
 
     fn make(&self) -> Result<(), ShareError> {
-        let made = std::fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, ENTER));
+        let made = fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, ENTER));
         made.map_err(self.failed(""))
     }
 
@@ -259,11 +261,11 @@ impl Directory {
     fn file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {
         let path = self.path.join(name);
         let write = || {
-            if std::fs::read(&path).is_ok_and(|old| old == content) {
+            if fs::read(&path).is_ok_and(|old| old == content) {
                 return self.own(&path, mode);
             }
             remove(&path)?;
-            std::fs::write(&path, content)?;
+            fs::write(&path, content)?;
             self.own(&path, mode)
         };
         write().map_err(self.failed(name))
@@ -301,7 +303,7 @@ impl Directory {
             }
             self.own(&path, RUN)?;
             let link = self.path.join(link);
-            if !std::fs::read_link(&link).is_ok_and(|target| target == Path::new(name)) {
+            if !fs::read_link(&link).is_ok_and(|target| target == Path::new(name)) {
                 remove(&link)?;
                 symlink(name, &link)?;
             }
@@ -312,7 +314,7 @@ impl Directory {
 
     fn keep_only(&self, names: &BTreeSet<&str>) -> Result<(), ShareError> {
         let clean = || {
-            for entry in std::fs::read_dir(&self.path)? {
+            for entry in fs::read_dir(&self.path)? {
                 let entry = entry?;
                 if !entry.file_name().to_str().is_some_and(|name| names.contains(name)) {
                     remove(&entry.path())?;
@@ -325,7 +327,7 @@ impl Directory {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(path))
+    ignore_missing(fs::remove_file(path))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use basalt_runtime::Invocation;
+use basalt_runtime::{Invocation, fs};
 use basalt_storage::{Error, make_directory};
 
 use super::{Export, text};
@@ -96,7 +96,7 @@ impl Export<'_> {
     }
 
     fn loop_devices(&self) -> Result<Vec<String>, Error> {
-        let all = std::fs::read_dir("/sys/block").map_err(|error| self.backend.failed("list loop devices", error))?;
+        let all = fs::read_dir("/sys/block").map_err(|error| self.backend.failed("list loop devices", error))?;
         let devices = all.flatten().map(|device| text(&Path::new("/dev").join(device.file_name())));
         Ok(devices.filter(|device| loop_setting(device, "backing_file") == text(&self.file())).collect())
     }
@@ -122,13 +122,13 @@ impl Export<'_> {
         let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
         self.backend.on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG)).await?;
         // This also removes the mount from other namespaces, and makes writes through an old path fail.
-        std::fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
+        fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
     }
 }
 
 fn loop_setting(device: &str, name: &str) -> String {
     let file = format!("/sys/block/{}/loop/{name}", device.trim_start_matches("/dev/"));
-    std::fs::read_to_string(file).unwrap_or_default().trim_end().to_owned()
+    fs::read_to_string(file).unwrap_or_default().trim_end().to_owned()
 }
 
 pub(crate) fn is_mount(path: &Path) -> bool {
@@ -142,7 +142,7 @@ pub(crate) struct Mount {
 /// Returns what is mounted at a path, without accessing it.
 pub(crate) fn mount(path: &Path) -> Option<Mount> {
     let escaped = text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
-    let mounts = std::fs::read("/proc/self/mounts").ok()?;
+    let mounts = fs::read("/proc/self/mounts").ok()?;
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {
         let mut fields = line.split(' ');
         let (point, options) = (fields.nth(1)?, fields.nth(1)?);

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use basalt_runtime::block_in_place;
 use rustix::io::Errno;
 
 use super::State;
@@ -50,9 +51,11 @@ fn settled(state: &State) -> i64 {
 impl KnownTree {
     /// Opens a state, to compare another one with it.
     pub(super) fn open(state: &State, now: &State) -> io::Result<Self> {
-        let (tree, disk) = (Tree::open(state.view.volume())?, disk::image(&state.view)?);
-        let (ids, settled) = (Unshift::of(state.view.shifted()), settled(state).min(settled(now)));
-        Ok(KnownTree { tree, ids, disk, settled, _state: state.clone() })
+        block_in_place(|| {
+            let (tree, disk) = (Tree::open(state.view.volume())?, disk::image(&state.view)?);
+            let (ids, settled) = (Unshift::of(state.view.shifted()), settled(state).min(settled(now)));
+            Ok(KnownTree { tree, ids, disk, settled, _state: state.clone() })
+        })
     }
 
     /// Whether a file in this state is known to be identical to one in the other state. File systems share files with

@@ -14,6 +14,7 @@ use basalt_model::keys::instance as keys;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::{StateView, quota, restriction};
 use basalt_pools::layout;
+use basalt_runtime::fs;
 use basalt_step::StepError;
 use basalt_storage::{Root, shift};
 
@@ -85,6 +86,9 @@ pub(super) async fn build(
     config: &Config,
     chosen: Chosen,
 ) -> Result<Container, StepError> {
+    if let Some((key, why)) = view.forbidden_escapes(&instance.project, config).first() {
+        return Err(StepError::Refused(format!("{key}: {why}")));
+    }
     let syscalls = syscalls(config, forbids_subvolumes(view, instance, config))?;
     let (root, id_map) = own_files(ctx, instance, config, chosen).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
@@ -190,7 +194,7 @@ fn may_change_owners(config: &Config) -> Result<(), StepError> {
 
 /// Whether the root of a running guest is that of the host; `None` if the guest has just ended.
 fn is_privileged(guest: &GuestStatus) -> Option<bool> {
-    let users = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user")).ok();
+    let users = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
     let own = users(&guest.pid?.to_string())?;
     Some(users("self") == Some(own))
 }

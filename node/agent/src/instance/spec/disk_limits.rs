@@ -14,11 +14,12 @@ use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
 use basalt_model::keys::project::RESTRICTED_DEVICES_DISK_LIMIT;
 use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, PoolName};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 
 /// Whether the host has only cgroup v2, which I/O limits require.
 pub(super) fn can_throttle() -> bool {
-    Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
+    fs::exists("/sys/fs/cgroup/cgroup.controllers")
 }
 
 /// Returns the limits by disk of the host. `root` is its root directory, and `disks` are those it gets.

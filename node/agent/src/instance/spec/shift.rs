@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::Disk;
 use basalt_model::keys::disk::{RECURSIVE, SHIFT};
+use basalt_runtime::fs;
 use basalt_step::StepError;
 use basalt_storage::idmap_mounts;
 
@@ -23,7 +24,7 @@ fn check(disk: &Disk) -> Result<(), StepError> {
     if !disk.options.shift {
         return Ok(());
     }
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let device = &disk.device;
     let hint = match obstacle(disk, &mounts) {
         Ok(None) => return Ok(()),
@@ -45,7 +46,7 @@ fn obstacle(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
     if disk.options.is_single {
         return Ok(None);
     }
-    let source = disk.source.canonicalize()?;
+    let source = fs::canonicalize(&disk.source)?;
     let below = below(mounts, &source);
     Ok(below.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use basalt_runtime::fs;
+
 use crate::DiskUsage;
 
 /// Statistics by `MAJOR:MINOR`.
@@ -65,7 +67,7 @@ pub(super) fn parse_throttle(bytes: &str, requests: &str) -> ByNumber {
 
 /// The host's name of a device; its number if the device is gone.
 pub(super) fn device_name(number: &str) -> String {
-    let link = std::fs::read_link(format!("/sys/dev/block/{number}"));
+    let link = fs::read_link(format!("/sys/dev/block/{number}"));
     let name = link.ok().and_then(|to| Some(to.file_name()?.to_string_lossy().into_owned()));
     name.unwrap_or_else(|| number.to_owned())
 }

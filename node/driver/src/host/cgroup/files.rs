@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use basalt_runtime::ignore_missing;
+use basalt_runtime::{fs, ignore_missing};
 
 use super::{Layout, Setting, Version};
 use crate::host::process::Process;
@@ -41,7 +41,7 @@ impl<'a> Group<'a> {
                 }
                 let parent = path.clone();
                 path.push(part);
-                match std::fs::create_dir(&path) {
+                match fs::create_dir(&path) {
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                     Ok(()) | Err(_) => {}
                 }
@@ -99,7 +99,7 @@ impl<'a> Group<'a> {
     fn apply(&self, setting: &Setting) -> io::Result<Option<Setting>> {
         let Some(path) = self.file_of(setting) else { return Ok(None) };
         let failed = |error: io::Error| io::Error::new(error.kind(), setting.refusal(&error));
-        let old = match std::fs::read_to_string(&path) {
+        let old = match fs::read_to_string(&path) {
             // A kernel without swap has no limit for it, and none to lift. Another one has no weights for disks.
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             read => read.map_err(failed)?.trim().to_owned(),
@@ -107,7 +107,7 @@ impl<'a> Group<'a> {
         let changes =
             if setting.empties_cpu_set() && !old.is_empty() { vec![self.all_cpus()] } else { setting.changes(&old) };
         for change in &changes {
-            std::fs::write(&path, format!("{change}\n")).map_err(failed)?;
+            fs::write(&path, format!("{change}\n")).map_err(failed)?;
         }
         Ok((!changes.is_empty()).then(|| Setting { value: old, ..setting.clone() }))
     }
@@ -117,7 +117,7 @@ impl<'a> Group<'a> {
         let file =
             if self.layout.version("cpuset") == Some(Version::V2) { "cpuset.cpus.effective" } else { "cpuset.cpus" };
         let root = self.layout.mount("cpuset").map(|mount| mount.join(file));
-        root.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default().trim().to_owned()
+        root.and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default().trim().to_owned()
     }
 
     /// Directory of the freezer's files: in a hierarchy of its own on version 1, in the unified one on version 2.
@@ -136,7 +136,7 @@ impl<'a> Group<'a> {
             Version::V1 => "freezer.state",
             Version::V2 => "cgroup.freeze",
         };
-        let state = std::fs::read_to_string(path.join(file)).unwrap_or_default();
+        let state = fs::read_to_string(path.join(file)).unwrap_or_default();
         matches!(state.trim(), "FROZEN" | "FREEZING" | "1")
     }
 
@@ -152,10 +152,10 @@ impl<'a> Group<'a> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             // Version 1 may need the request again if processes forked meanwhile.
-            std::fs::write(path.join(file), value)?;
+            fs::write(path.join(file), value)?;
             let done = match version {
-                Version::V1 => std::fs::read_to_string(path.join(file))?.trim() == value,
-                Version::V2 => flat_value(&std::fs::read_to_string(path.join("cgroup.events"))?, "frozen")
+                Version::V1 => fs::read_to_string(path.join(file))?.trim() == value,
+                Version::V2 => flat_value(&fs::read_to_string(path.join("cgroup.events"))?, "frozen")
                     .is_some_and(|frozen| (frozen == 1) == freeze),
             };
             if done {
@@ -178,7 +178,7 @@ impl<'a> Group<'a> {
 
     /// Whether any group of the instance exists.
     pub fn exists(&self) -> bool {
-        self.layout.mounts().iter().any(|mount| mount.join(&self.path).exists())
+        self.layout.mounts().iter().any(|mount| fs::exists(mount.join(&self.path)))
     }
 
     /// Removes all groups of the instance, killing what is still inside. Call it only after the monitor has ended.
@@ -211,11 +211,11 @@ pub(super) fn flat_value(text: &str, key: &str) -> Option<u64> {
 /// Enables the available controllers for the groups below `path`. If the kernel refuses one, setting a limit on it
 /// fails later.
 fn enable_controllers(path: &Path) -> io::Result<()> {
-    let has = std::fs::read_to_string(path.join("cgroup.controllers"))?;
-    let given = std::fs::read_to_string(path.join("cgroup.subtree_control"))?;
+    let has = fs::read_to_string(path.join("cgroup.controllers"))?;
+    let given = fs::read_to_string(path.join("cgroup.subtree_control"))?;
     let missing = |name: &&str| CONTROLLERS.contains(name) && !given.split_whitespace().any(|other| other == *name);
     for name in has.split_whitespace().filter(missing) {
-        if let Err(error) = std::fs::write(path.join("cgroup.subtree_control"), format!("+{name}")) {
+        if let Err(error) = fs::write(path.join("cgroup.subtree_control"), format!("+{name}")) {
             tracing::warn!(group = %path.display(), controller = name, %error, "cannot enable a cgroup controller");
         }
     }
@@ -225,15 +225,15 @@ fn enable_controllers(path: &Path) -> io::Result<()> {
 /// A new version 1 group has no CPUs and no memory nodes, and accepts no process until it has.
 fn inherit_cpuset(parent: &Path, path: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
-        if std::fs::read_to_string(path.join(file))?.trim().is_empty() {
-            std::fs::write(path.join(file), std::fs::read_to_string(parent.join(file))?)?;
+        if fs::read_to_string(path.join(file))?.trim().is_empty() {
+            fs::write(path.join(file), fs::read_to_string(parent.join(file))?)?;
         }
     }
     Ok(())
 }
 
 fn subgroups(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(path) {
+    let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
@@ -251,14 +251,14 @@ fn remove_tree(path: &Path) -> io::Result<()> {
     for group in subgroups(path)? {
         remove_tree(&group)?;
     }
-    ignore_missing(std::fs::remove_dir(path))
+    ignore_missing(fs::remove_dir(path))
 }
 
 fn kill_tree(path: &Path) -> io::Result<()> {
     for group in subgroups(path)? {
         kill_tree(&group)?;
     }
-    let pids = match std::fs::read_to_string(path.join("cgroup.procs")) {
+    let pids = match fs::read_to_string(path.join("cgroup.procs")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use basalt_runtime::fs;
+
 use super::Layout;
 
 const FILE: &str = "memory.soft_limit_in_bytes";
@@ -16,16 +18,16 @@ impl Layout {
         let Some(mount) = self.v1.get("memory") else { return Ok(false) };
         // Several nodes may run on one host.
         let group = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
-        std::fs::create_dir(&group)?;
+        fs::create_dir(&group)?;
         let discards = discards(&group.join(FILE));
-        std::fs::remove_dir(&group)?;
+        fs::remove_dir(&group)?;
         discards
     }
 }
 
 fn discards(file: &Path) -> io::Result<bool> {
-    std::fs::write(file, TRIED)?;
-    Ok(std::fs::read_to_string(file)?.trim() != TRIED)
+    fs::write(file, TRIED)?;
+    Ok(fs::read_to_string(file)?.trim() != TRIED)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use basalt_runtime::fs;
+
 use super::files::{Group, flat_value};
 use super::{Version, disk};
 use crate::host::memory;
@@ -9,7 +11,7 @@ use crate::{DiskUsage, Usage};
 
 impl Group<'_> {
     fn read(&self, controller: &str, file: &str) -> Option<String> {
-        std::fs::read_to_string(self.file(controller, file)?).ok()
+        fs::read_to_string(self.file(controller, file)?).ok()
     }
 
     fn number(&self, controller: &str, file: &str) -> Option<u64> {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::ByteStream;
-use basalt_runtime::{Task, spawn};
+use basalt_runtime::{Task, block_in_place, spawn};
 use basalt_vmm::protocol::Request;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -153,7 +153,7 @@ async fn end_round(line: &mut dyn ByteStream) -> io::Result<()> {
 
 /// Writes changes to a disk until the line ends.
 pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io::Result<()> {
-    let size = file.seek(SeekFrom::End(0))?;
+    let size = block_in_place(|| file.seek(SeekFrom::End(0)))?;
     let file = Arc::new(file);
     // If it ends too soon, so does that for the memory.
     while let Ok(offset) = line.read_u64().await {

@@ -11,7 +11,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
 use basalt_driver::host::hand_over;
-use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, Invocation, block_in_place, spawn_blocking};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::net::{Shutdown, shutdown};
 
@@ -34,7 +34,7 @@ impl Holder {
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation =
             Invocation::new("setsid").args(["--fork", &program, COMMAND, &channels.to_string()]).directory("/");
-        let null = File::options().write(true).open("/dev/null")?;
+        let null = block_in_place(|| File::options().write(true).open("/dev/null"))?;
         let stdio = [input.into(), null.try_clone()?.into(), null.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
         started.wait().await.map_err(io::Error::other)?;

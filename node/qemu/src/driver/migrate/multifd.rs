@@ -15,7 +15,7 @@ use std::os::unix::net::{UnixListener, UnixStream as StdUnixStream};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::ByteStream;
-use basalt_runtime::{CommandRunner, Task, ignore_missing, spawn};
+use basalt_runtime::{CommandRunner, Task, block_in_place, fs, ignore_missing, spawn};
 use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -81,7 +81,7 @@ impl MemoryLines {
         let endpoint = self.multifd(&path);
         let forward = async move {
             let connections = holder.connections().await;
-            let _ = std::fs::remove_file(path);
+            let _ = fs::remove_file(path);
             if let Err(error) = async { self.forward(connections?).await }.await {
                 tracing::debug!(%error, "a connection for the memory of a VM has ended");
             }
@@ -111,14 +111,14 @@ impl MemoryLines {
             return self.single();
         }
         let own = directory.join("memory");
-        ignore_missing(std::fs::remove_dir_all(&own))?;
-        DirBuilder::new().mode(0o700).create(&own)?;
-        chown(&own, Some(user), None)?;
+        ignore_missing(fs::remove_dir_all(&own))?;
+        block_in_place(|| DirBuilder::new().mode(0o700).create(&own))?;
+        block_in_place(|| chown(&own, Some(user), None))?;
         let path = own.join("in.sock");
         let endpoint = self.multifd(&path);
         let forward = async move {
             let connected = connect(&path, self.all()).await;
-            let _ = std::fs::remove_dir_all(own);
+            let _ = fs::remove_dir_all(own);
             match connected {
                 Ok(pairs) => join(pairs.into_iter().map(|(engine, line)| pump(NAME, engine, line)).collect()).await,
                 Err(error) => tracing::warn!(%error, "cannot connect the memory of an incoming VM"),
@@ -143,10 +143,12 @@ impl MemoryLines {
 
 /// Listens on a socket to which QEMU, running as `user`, can connect.
 pub(super) fn listen(path: &Path, user: u32) -> io::Result<UnixListener> {
-    ignore_missing(std::fs::remove_file(path))?;
-    let listener = UnixListener::bind(path)?;
-    chown(path, Some(user), None)?;
-    Ok(listener)
+    block_in_place(|| {
+        ignore_missing(std::fs::remove_file(path))?;
+        let listener = UnixListener::bind(path)?;
+        chown(path, Some(user), None)?;
+        Ok(listener)
+    })
 }
 
 /// Connects to QEMU once for each line, but only when all have data: QEMU's main loop, which also serves the disks, waits for

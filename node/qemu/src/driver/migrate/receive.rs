@@ -10,7 +10,7 @@ use std::time::Duration;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestSpec, Lines};
 use basalt_model::InstanceId;
-use basalt_runtime::{chain, ignore_missing, spawn, spawn_blocking};
+use basalt_runtime::{chain, fs, ignore_missing, spawn, spawn_blocking};
 use basalt_vm::launch::{command_error, log_tail};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -44,7 +44,7 @@ pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
         }
     }
     // At once: this ends with the move of the memory.
-    let _ = std::fs::remove_file(path);
+    let _ = fs::remove_file(path);
     for relay in relays {
         if let Ok(Err(error)) = relay.join().await {
             tracing::debug!(%error, "the connection for a disk of an incoming VM has ended");
@@ -81,6 +81,7 @@ impl QemuDriver {
     }
 
     pub(super) async fn receive_guest(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
+        let _allocation = self.reserve_memory(id).await?;
         tokio::select! {
             received = self.receive_all(id, lines) => received,
             never = self.keep_written(id) => match never {},
@@ -101,7 +102,7 @@ impl QemuDriver {
     async fn receive_all(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         let listen = || -> std::io::Result<File> {
-            ignore_missing(std::fs::remove_file(&path))?;
+            ignore_missing(fs::remove_file(&path))?;
             Ok(File::from(OwnedFd::from(UnixListener::bind(&path)?)))
         };
         let listener = listen().map_err(step(id, "connect its disk"))?;

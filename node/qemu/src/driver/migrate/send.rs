@@ -8,12 +8,13 @@ use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Error, Lines, Sending};
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, spawn};
+use basalt_runtime::{Task, fs, spawn};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 use tokio::time::timeout;
 
+use super::allocation::Allocation;
 use super::changes::{self, Changes, Source};
 use super::multifd::{Endpoint, listen};
 use super::slowdown::Slowdown;
@@ -23,7 +24,7 @@ use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{REMOTE_NODE, guest_name, user};
 use crate::qmp::{
     BlockDirtyBitmapRemove, ChardevRemove, Cont, Migrate, MigrateCancel, MigrateContinue, MigrateSetCapabilities,
-    MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState,
+    MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState, Stop,
 };
 use crate::vsock;
 
@@ -42,6 +43,13 @@ pub(super) const LONGEST_PAUSE: u64 = 2_000_000;
 /// More than any network or disk can take, in bytes per second.
 const RATE: u64 = 16 << 30;
 
+/// The state of a VM that stays after a failed migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Afterwards {
+    Running,
+    Paused,
+}
+
 /// A VM that is being sent.
 #[derive(Debug)]
 struct Outgoing {
@@ -56,6 +64,7 @@ struct Outgoing {
     chosen: Option<u64>,
     /// End with this.
     _pumps: Vec<Task<()>>,
+    _allocation: Option<Arc<Allocation>>,
 }
 
 impl QemuDriver {
@@ -65,7 +74,7 @@ impl QemuDriver {
         lines: Lines,
         pause: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error> {
-        self.running(id).await?;
+        let allocation = self.reserve_memory(id).await?;
         let devices = self.host.vm_record(id)?.devices;
         let (memory, disks) = split(lines);
         let connected = memory.outgoing(&*self.host.runner, self.directory(id).path(), user(id)).await;
@@ -93,7 +102,7 @@ impl QemuDriver {
             changes.push(copied);
         }
         let (host, chosen, memory) = (Arc::clone(&self.host), pause.map(milliseconds), Mutex::new(Some(memory)));
-        Ok(Box::new(Outgoing { host, id, changes, memory, chosen, _pumps: pumps }))
+        Ok(Box::new(Outgoing { host, id, changes, memory, chosen, _pumps: pumps, _allocation: allocation }))
     }
 
     fn changes(&self, id: InstanceId, device: String) -> Changes {
@@ -110,7 +119,7 @@ impl QemuDriver {
             let Ok((engine, _)) = listener.accept().await else { return };
             // QEMU would connect again and again.
             drop(listener);
-            let _ = std::fs::remove_file(path);
+            let _ = fs::remove_file(path);
             // The server there ends connections on which nothing happens: it is not connected before this.
             if line.write_all(&[READY]).await.is_ok() {
                 let _ = pump("disk of a VM", engine, line).join().await;
@@ -118,8 +127,8 @@ impl QemuDriver {
         }))
     }
 
-    /// Lets the VM run on here, and removes what its move has left.
-    pub(super) async fn stay_guest(&self, id: InstanceId) -> Result<(), Error> {
+    /// Keeps the VM here, and removes what its move has left.
+    pub(super) async fn stay_guest(&self, id: InstanceId, afterwards: Afterwards) -> Result<(), Error> {
         let process = self.running(id).await?;
         let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
         let others = other_drives(devices.as_ref()).filter(|drive| !drive.readonly);
@@ -130,8 +139,15 @@ impl QemuDriver {
                 self.changes(id, (*device).to_owned()).forget(&mut qmp).await?;
             }
             cancel(&mut qmp).await?;
-            if qmp.run(&QueryStatus {}).await?.status != RunState::Running {
-                qmp.run(&Cont {}).await?;
+            match (afterwards, qmp.run(&QueryStatus {}).await?.status) {
+                (Afterwards::Running, RunState::Running) => {}
+                (Afterwards::Running, _) => drop(qmp.run(&Cont {}).await?),
+                // QEMU takes its disks back, and accepts another migration, only if the VM runs for a moment.
+                (Afterwards::Paused, RunState::FinishMigrate | RunState::Postmigrate) => {
+                    qmp.run(&Cont {}).await?;
+                    qmp.run(&Stop {}).await?;
+                }
+                (Afterwards::Paused, _) => {}
             }
             for device in &disks {
                 qmp.remove(&BlockDirtyBitmapRemove { node: guest_name(device), name: CHANGES }).await?;
