@@ -19,6 +19,7 @@ use nix::mount::MsFlags;
 use crate::config::IDMAP;
 use crate::mount::Disk;
 use crate::proxy::Proxy;
+use crate::staged::unescape;
 pub(crate) use change::{changes, target};
 pub(crate) use parts::{Entry, Parts, of_config};
 
@@ -230,10 +231,6 @@ fn disk(entry: &str) -> Option<Disk> {
         propagation: options.split(',').find_map(propagation),
         shift: options.split(',').any(|option| option == IDMAP),
     })
-}
-
-fn unescape(path: &str) -> String {
-    path.replace("\\011", "\t").replace("\\040", " ").replace("\\134", "\\")
 }
 
 #[cfg(test)]

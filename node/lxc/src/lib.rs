@@ -36,6 +36,7 @@ mod links;
 mod lxcfs;
 mod modules;
 mod mount;
+mod mount_attributes;
 mod mount_points;
 mod probe;
 mod process;

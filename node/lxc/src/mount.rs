@@ -6,14 +6,13 @@
 //! A thread that enters a namespace stays in it, so each change has a thread of its own. All that it mounts on the way
 //! ends with it, even if the agent is killed.
 
-mod owners;
-
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use basalt_model::mount::MountFlag;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, mkdirat, openat, unlinkat};
@@ -21,9 +20,9 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
 use crate::guest::{Guest, on_thread};
+use crate::mount_attributes::{add_flags, translate_owners};
 use crate::mount_points::Made;
 use crate::process::Process;
-use crate::staged::restrictions;
 
 const NONE: Option<&str> = None;
 /// Devices that LXC makes as a guest starts, except where a disk or another device is.
@@ -52,9 +51,9 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
         // Out of reach once paths are the guest's.
         let mut made = Made::of(&directory).open()?;
         let is_dir = disk.source.is_dir();
-        let tree = clone(&disk, is_dir, &directory).map_err(at("source", &disk.source))?;
+        let tree = clone(&disk).map_err(at("source", &disk.source))?;
         if disk.shift {
-            owners::translate(&tree, &users, disk.readonly).map_err(at("shift", &disk.source))?;
+            translate_owners(&tree, &users).map_err(at("shift", &disk.source))?;
         }
         guest.enter()?;
         let mounted = guest
@@ -133,24 +132,15 @@ fn at(field: &'static str, path: &Path) -> impl Fn(io::Error) -> io::Error {
 
 /// Returns a detached copy of the source's mounts. The host's later mounts below it appear in the guest, as with disks
 /// that LXC mounts at start, but not the other way round.
-fn clone(disk: &Disk, is_dir: bool, scratch: &Path) -> io::Result<OwnedFd> {
+fn clone(disk: &Disk) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
-    if !disk.readonly {
-        return Ok(open_tree(CWD, &disk.source, flags)?);
+    let tree = open_tree(CWD, &disk.source, flags)?;
+    if disk.readonly {
+        add_flags(&tree, &[MountFlag::ReadOnly])?;
     }
-    mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::empty(), NONE)?;
-    let place = scratch.join("disk");
-    if is_dir {
-        std::fs::create_dir(&place)?
-    } else {
-        drop(File::create(&place)?)
-    }
-    mount(Some(&disk.source), &place, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
-    let readonly = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-    mount(NONE, &place, NONE, readonly | restrictions(&place)?, NONE)?;
-    Ok(open_tree(CWD, &place, flags)?)
+    Ok(tree)
 }
 
 impl Guest {

@@ -14,6 +14,11 @@ pub enum MountFlag {
 }
 
 impl MountFlag {
+    /// Whether the option forbids the guest something.
+    pub fn restricts(self) -> bool {
+        matches!(self, MountFlag::NoDev | MountFlag::NoExec | MountFlag::NoSuid | MountFlag::ReadOnly)
+    }
+
     /// All options, in the order of their names.
     pub const ALL: [MountFlag; 8] = [
         MountFlag::NoAtime,

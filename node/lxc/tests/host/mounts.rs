@@ -65,6 +65,65 @@ async fn a_disk_has_mount_options_of_its_own() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_in_a_read_only_disk_can_be_written() {
+    let Some(bed) = TestBed::new() else { return };
+    let data = bed.directory.path().join("data");
+    let below = data.join("below");
+    let later = data.join("later");
+    let mount_shared = |place: &Path| {
+        mount(Some("tmpfs"), place, Some("tmpfs"), MsFlags::empty(), NONE).unwrap();
+        mount(NONE, place, NONE, MsFlags::MS_SHARED, NONE).unwrap();
+    };
+    for place in [&data, &below] {
+        std::fs::create_dir(place).unwrap();
+        mount_shared(place);
+    }
+    std::fs::create_dir(&later).unwrap();
+    let driver = bed.driver();
+    // Root in the guest first tries to lift the option.
+    let written = "for place in /data /data/below /data/later; do mount -o remount,bind,rw $place; \
+                   busybox touch $place/file && echo $place; done";
+    for shift in [false, true] {
+        let writable = disk(&data, MountOptions { shift, ..MountOptions::default() });
+        let read_only = Disk { readonly: true, ..writable.clone() };
+        let mut guest = bed.guest(RootKind::Mapped);
+        guest.disks = vec![read_only.clone()];
+        launch(&driver, &guest).await;
+        for step in ["start", "hot-plug"] {
+            mount_shared(&later);
+            assert_eq!(text(&sh(&driver, guest.id, written).await), "", "{step}, shift={shift}");
+            umount(&later).unwrap();
+            guest.disks = vec![writable.clone()];
+            driver.prepare(&guest).await.unwrap();
+            let control =
+                "for place in /data /data/below; do echo > $place/new && busybox rm $place/new && echo yes; done";
+            assert_eq!(text(&sh(&driver, guest.id, control).await), "yes\nyes", "{step}, shift={shift}");
+            guest.disks = vec![read_only.clone()];
+            driver.prepare(&guest).await.unwrap();
+        }
+        driver.destroy(guest.id).await.unwrap();
+    }
+    umount(&below).unwrap();
+    umount(&data).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_only_disk_keeps_no_volume_of_the_member_busy() {
+    let Some(bed) = TestBed::new() else { return };
+    let driver = bed.driver();
+    let volume = bed.directory.path().join("state/volume");
+    std::fs::create_dir(&volume).unwrap();
+    mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), NONE).unwrap();
+    let mut guest = bed.guest(RootKind::Mapped);
+    guest.disks = vec![Disk { readonly: true, ..disk(bed.directory.path(), MountOptions::default()) }];
+    launch(&driver, &guest).await;
+    umount(&volume).unwrap();
+    let removed = std::fs::remove_dir(&volume);
+    driver.destroy(guest.id).await.unwrap();
+    removed.unwrap();
+}
+
 /// Such a start has made no control groups yet, by which guests that have ended are noticed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_that_fails_early_leaves_no_mounts() {

@@ -41,12 +41,12 @@ table! {
     PROPAGATION: OptionalKey<&'static str> = "propagation",
         one_of(&["private", "rprivate", "rshared", "rslave", "runbindable", "shared", "slave", "unbindable"]), "rslave",
         "Containers: mount propagation, as in mount(8). By default, later mounts of the member appear in the \
-         container; with private, they do not. Mounts in the container never propagate to the member.",
+         container; with private or readonly, they do not. Mounts in the container never propagate to the member.",
         since(LEVEL_9);
     RAW_MOUNT_OPTIONS: OptionalKey<Vec<MountFlag>> = "raw.mount.options", MOUNT_FLAGS, "the options of the file system",
-        "Containers: additional mount options for a directory. File systems mounted below it keep their own.", since(LEVEL_9);
+        "Containers: additional mount options for a directory. They also apply to the file systems below it.", since(LEVEL_9);
     READONLY: Key<bool> = "readonly", BOOL, "false",
-        "Whether the disk is read-only. File systems mounted below a directory stay writable, except with shift.";
+        "Whether the disk is read-only. For a directory, this includes the file systems below it.";
     RECURSIVE: Key<bool> = "recursive", BOOL, "true",
         "Whether containers also see the file systems that are mounted below a directory.", since(LEVEL_9);
     REQUIRED: Key<bool> = "required", BOOL, "true",

@@ -1,0 +1,58 @@
+//! Attributes of a whole tree of mounts, by mount_setattr(2): neither nix nor rustix has that system call.
+
+#![expect(unsafe_code, reason = "there is no safe wrapper for it")]
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+
+use basalt_model::mount::MountFlag;
+use nix::errno::Errno;
+use nix::libc;
+
+const UNCHANGED: libc::mount_attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: 0, userns_fd: 0 };
+
+/// Gives the files in a detached tree of mounts to the users of a namespace that have the numbers of their owners.
+pub(crate) fn translate_owners(tree: impl AsFd, users: impl AsFd) -> io::Result<()> {
+    let userns_fd = u64::try_from(users.as_fd().as_raw_fd()).map_err(io::Error::other)?;
+    set(tree, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED })
+}
+
+/// Adds options to a mount and to all mounts below it.
+pub(crate) fn add_flags(tree: impl AsFd, flags: &[MountFlag]) -> io::Result<()> {
+    let mut attributes = UNCHANGED;
+    for flag in flags {
+        let attribute = match flag {
+            MountFlag::NoAtime => libc::MOUNT_ATTR_NOATIME,
+            MountFlag::NoDev => libc::MOUNT_ATTR_NODEV,
+            MountFlag::NoDirAtime => libc::MOUNT_ATTR_NODIRATIME,
+            MountFlag::NoExec => libc::MOUNT_ATTR_NOEXEC,
+            MountFlag::NoSuid => libc::MOUNT_ATTR_NOSUID,
+            MountFlag::RelAtime => libc::MOUNT_ATTR_RELATIME,
+            MountFlag::ReadOnly => libc::MOUNT_ATTR_RDONLY,
+            MountFlag::StrictAtime => libc::MOUNT_ATTR_STRICTATIME,
+        };
+        // These three are values of one field, which must be cleared first.
+        if matches!(flag, MountFlag::NoAtime | MountFlag::RelAtime | MountFlag::StrictAtime) {
+            attributes.attr_clr |= libc::MOUNT_ATTR__ATIME;
+            attributes.attr_set &= !libc::MOUNT_ATTR__ATIME;
+        }
+        attributes.attr_set |= attribute;
+    }
+    set(tree, attributes)
+}
+
+fn set(tree: impl AsFd, attributes: libc::mount_attr) -> io::Result<()> {
+    // SAFETY: the descriptor stays open until the call returns. The path is a constant that ends with a zero. The
+    // kernel reads `attributes`, of which it gets the size, and writes nothing.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            tree.as_fd().as_raw_fd(),
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH | libc::AT_RECURSIVE,
+            &raw const attributes,
+            size_of::<libc::mount_attr>(),
+        )
+    };
+    Ok(Errno::result(result).map(drop)?)
+}
