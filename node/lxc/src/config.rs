@@ -13,12 +13,13 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::{Container, Error, GuestSpec, Syscalls};
 use basalt_model::InstanceId;
+use basalt_model::keys::instance::{RAW_APPARMOR, SECURITY_SYSCALLS_DENY_DEFAULT};
 
 use crate::apparmor::Support;
 use crate::cgroup::{Group, Layout, Setting, Version, settings};
 use crate::init::Init;
 use crate::proxy::Proxy;
-use crate::{device_file, links, lxcfs, reboot};
+use crate::{device_file, links, lxcfs, reboot, seccomp};
 use ids::id_map;
 use mount::{disk_entry, file_entry, mount};
 use network::network;
@@ -34,6 +35,12 @@ pub(crate) struct Host {
     pub(crate) devices: Vec<PathBuf>,
     /// Directory in which lxcfs has its files while it runs.
     pub(crate) lxcfs: PathBuf,
+}
+
+impl Host {
+    pub(crate) fn has_apparmor(&self) -> bool {
+        self.apparmor != Support::None
+    }
 }
 
 /// Facts about one guest that are not in its spec.
@@ -107,6 +114,7 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &Host)
     let mut out = Config::default();
     let container = guest.container()?;
     out.add(Section::Start, |out| {
+        check_confinement(guest, container, host)?;
         base(out, guest, container, context)?;
         isolation(out, container, context, host)?;
         cgroups(out, guest, context)
@@ -130,6 +138,30 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &Host)
         out.text.push_str(&format!("{RAW}\n{}\n", raw.trim_end()));
     }
     Ok(out)
+}
+
+/// Refuses a container that the host cannot confine as its configuration says.
+fn check_confinement(guest: &GuestSpec, container: &Container, host: &Host) -> Result<(), Error> {
+    let rules = &container.low_level;
+    let unfiltered = Syscalls::Deny { default: false, more: String::new() };
+    let why = if !host.seccomp && (rules.syscalls != unfiltered || rules.deny_compat) {
+        format!(
+            "this host cannot filter system calls: use a kernel with seccomp filters, or remove the syscall rules and \
+             set {SECURITY_SYSCALLS_DENY_DEFAULT}=false"
+        )
+    } else if rules.apparmor.is_some() && !host.has_apparmor() {
+        format!(
+            "{RAW_APPARMOR}: this host has no AppArmor: enable it and install the package apparmor, or unset the key"
+        )
+    } else if guest.architecture == "i686" && seccomp::guards_vsock_alone(rules, host.has_apparmor()) {
+        format!(
+            "without AppArmor, this host cannot keep a 32-bit container from its VMs: enable it and install the package \
+             apparmor, or set {SECURITY_SYSCALLS_DENY_DEFAULT}=false for a container that you trust"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Error::Unsupported(why))
 }
 
 fn base(out: &mut Config, guest: &GuestSpec, container: &Container, context: &GuestContext<'_>) -> Result<(), Error> {
@@ -181,10 +213,6 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
         // Without it, LXC silently skips the profile if it has inherited a filter, such as that of the agent's unit. The
         // key allows the guest nothing: filters add up.
         out.set("lxc.seccomp.allow_nesting", "1")?;
-    } else if container.low_level.syscalls != Syscalls::default() || container.low_level.deny_compat {
-        let why =
-            "this host cannot filter system calls: remove the syscall rules, or use a kernel with seccomp filters";
-        return Err(Error::Unsupported(why.into()));
     }
     host.apparmor.settings(container).into_iter().try_for_each(|(key, value)| out.set(key, value))
 }

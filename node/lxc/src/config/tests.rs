@@ -122,7 +122,7 @@ fn network_limits_and_disks() {
         "lxc.net.0.name = eth0",
         "lxc.net.0.hwaddr = 00:16:3e:00:00:01",
         "# device = d",
-        "lxc.mount.entry = / mnt/a\\040b none rbind,create=dir,ro,rprivate 0 0",
+        "lxc.mount.entry = /run/basalt/mounts/!s!lxc!1/ro=! mnt/a\\040b none rbind,create=dir,ro,rprivate 0 0",
         "lxc.environment = \"K=v \"w\" \"",
         "# raw.lxc",
         "lxc.init.cmd = /bin/x",
@@ -312,6 +312,7 @@ fn privileged_nested_shifted() {
     ] {
         assert!(lines.iter().any(|has| has == line), "{line} in {lines:#?}");
     }
+    container(&mut guest).low_level.apparmor = None;
     assert!(text(&guest, &host(unified())).contains("lxc.cgroup2.devices.deny = a"));
     container(&mut guest).nesting = true;
     assert!(text(&guest, &host(unified())).contains("proc:mixed sys:mixed"));
@@ -484,4 +485,32 @@ fn what_is_refused_costs_nothing_else() {
     assert_eq!(refused, [&Section::Limits, &Section::Device("bad".into()), &Section::Start]);
     assert!(config.text.contains("# device = good\nlxc.mount.entry = / mnt none "), "{}", config.text);
     assert!(!config.text.contains("bad") && !config.text.contains("A=B"), "{}", config.text);
+}
+
+#[test]
+fn what_a_host_cannot_confine_is_refused() {
+    let context = GuestContext {
+        directory: Path::new("/s/lxc/1"),
+        prefix: "basalt/n1",
+        init: Init::Systemd,
+        hidden_bridges: BTreeSet::new(),
+    };
+    let refusal = |guest: &GuestSpec, host: &Host| complete(guest, &context, host).unwrap_err().to_string();
+    let without_apparmor = host(unified());
+    let with_apparmor = Host { apparmor: Support::Shared, ..host(unified()) };
+    let without_seccomp = Host { seccomp: false, ..host(unified()) };
+
+    let mut with_rules = guest();
+    container(&mut with_rules).low_level.apparmor = Some("deny /x r,".into());
+    assert!(refusal(&with_rules, &without_apparmor).starts_with("raw.apparmor: this host has no AppArmor"));
+    complete(&with_rules, &context, &with_apparmor).unwrap();
+
+    let mut old = GuestSpec { architecture: "i686".into(), ..guest() };
+    assert!(refusal(&old, &without_apparmor).contains("32-bit container"));
+    complete(&old, &context, &with_apparmor).unwrap();
+    assert!(refusal(&guest(), &without_seccomp).starts_with("this host cannot filter system calls"));
+
+    container(&mut old).low_level.syscalls = Syscalls::Deny { default: false, more: String::new() };
+    complete(&old, &context, &without_apparmor).unwrap();
+    complete(&old, &context, &without_seccomp).unwrap();
 }

@@ -28,6 +28,8 @@ async fn those_of_other_architectures_can_be_denied() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
+    // Without AppArmor, the default rules deny these calls, too.
+    testing::container(&mut guest).low_level.syscalls = Syscalls::Deny { default: false, more: String::new() };
     let root = guest.container().unwrap().root.path.clone();
     let program: Vec<u8> = HEAD.iter().chain(&SEGMENT).chain(&CODE).flat_map(|word| word.to_le_bytes()).collect();
     std::fs::write(root.join("bin/old"), program).unwrap();
@@ -89,13 +91,24 @@ async fn the_profile_holds_if_the_agent_has_a_filter_of_its_own() {
     }
 }
 
-/// Prints the error of creating a socket of the families vsock, vsock with a high bit set, IPv4 and Unix.
+/// Prints the error of creating a socket of the families vsock, vsock with a high bit set, IPv4 and Unix. With an
+/// argument, succeeds if it can create a ring (`ring`), or a vsock socket by the 32-bit call `socket` or `socketcall`.
 const SOCKETS: &str = r#"
 #include <errno.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
-int main(void) {
+static int call32(long number, long first, long second) {
+    int result;
+    asm volatile("int $0x80" : "=a"(result) : "a"(number), "b"(first), "c"(second), "d"(0) : "memory");
+    return result;
+}
+int main(int count, char **words) {
+    static int arguments[] = {40, 1, 0}, parameters[30];
+    if (count > 1 && !strcmp(words[1], "ring")) return syscall(SYS_io_uring_setup, 1, parameters) < 0;
+    if (count > 1 && !strcmp(words[1], "socket")) return call32(359, 40, 1) < 0;
+    if (count > 1) return call32(102, 1, (long)arguments) < 0;
     long families[] = {40, 40 + (1L << 32), 2, 1};
     for (int i = 0; i < 4; i++) printf("%d ", syscall(SYS_socket, families[i], 1, 0) < 0 ? errno : 0);
 }"#;
@@ -103,13 +116,19 @@ int main(void) {
 #[tokio::test]
 async fn a_guest_has_no_vsock() {
     let Some(bed) = TestBed::new() else { return };
-    let (driver, guest) = (bed.driver(), bed.guest(RootKind::Mapped));
+    let driver = bed.driver();
+    let guest = bed.guest(RootKind::Mapped);
     let program = guest.container().unwrap().root.path.join("bin/sockets");
     let compile = Invocation::new("cc").args(["-static", "-x", "c", "-", "-o", program.to_str().unwrap()]);
     HostRunner.run(compile.stdin(SOCKETS)).await.unwrap();
     std::fs::set_permissions(program, PermissionsExt::from_mode(0o755)).unwrap();
     launch(&driver, &guest).await;
     let errors = text(&sh(&driver, guest.id, "/bin/sockets").await);
+    let script = "for way in socket socketcall ring; do /bin/sockets $way && echo $way; done";
+    let open_ways = text(&sh(&driver, guest.id, script).await);
     driver.destroy(guest.id).await.unwrap();
     assert_eq!(errors, "1 1 0 0");
+    // AppArmor checks the sockets of a ring, so that can stay.
+    let has_apparmor = driver.probe().await.features["apparmor"];
+    assert_eq!(open_ways, if has_apparmor { "ring" } else { "" });
 }

@@ -141,7 +141,7 @@ table! {
         "Whether the VM's memory can be saved: on stop, in snapshots and on host shutdown. This rules out shared \
          directories, other writable disks, a TPM, host PCI or USB devices, disks on nvme and interfaces on usb.", live, since(LEVEL_9), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
-        "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
+        "Rules to add to the guest's AppArmor profile, one per line. The guest does not start on a host without AppArmor.",
         since(LEVEL_9), only(Container);
     RAW_IDMAP: OptionalKey<Vec<HostIds>> = "raw.idmap", HOST_IDS, "",
         "Users and groups of the host to map into the guest, for shared directories. Requires a storage pool \
@@ -182,7 +182,7 @@ table! {
     SECURITY_IDMAP_ISOLATED: Key<bool> = "security.idmap.isolated", BOOL, "true",
         "Whether the guest has its own range of host IDs. If false, it shares one range with all other such \
          guests, on every member, so that files in shared directories have the same owners; security.idmap.base \
-         and .size have no effect.", since(LEVEL_9), only(Container);
+         and .size of profiles do not apply.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_SIZE: Key<u32> = "security.idmap.size", number(65_536, 1_000_000_000), "1000000",
         "Number of user and group IDs in the guest, starting at 0.", since(LEVEL_9), only(Container);
     SECURITY_IOMMU: Key<bool> = "security.iommu", BOOL, "false",
@@ -328,6 +328,11 @@ pub fn host_name(device: &str) -> String {
 /// Returns the key that stores a container's name for an interface.
 pub fn inside_name(device: &str) -> String {
     VOLATILE.with(format_args!("{device}.name"))
+}
+
+/// Returns the key that stores the IPv4 address of an interface that a restore has set aside.
+pub fn former_ipv4(device: &str) -> String {
+    VOLATILE.with(format_args!("{device}.last_state.ipv4"))
 }
 
 /// Returns the key in which LXD and Incus store by how much the owners of a container's files are shifted on disk.
