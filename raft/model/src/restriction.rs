@@ -7,6 +7,7 @@
 
 pub mod confinement;
 mod devices;
+mod escapes;
 mod given_networks;
 mod host;
 mod ids;

@@ -139,6 +139,7 @@ fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
     let run = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>());
     run("profile device set default root size=40MiB").unwrap();
     run("project set default restricted=true limits.disk=100MiB restricted.containers.nesting=allow").unwrap();
+    run("project set default restricted.containers.lowlevel=allow").unwrap();
     // 25 is ENOTTY, as on other file systems.
     for (name, key, errors) in
         [("c1", "security.syscalls.deny_default=false", "25 25 25 25"), ("c2", "security.nesting=true", "0 0 0 0")]
@@ -147,7 +148,16 @@ fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
         run(&format!("file push {program} {name}/root/subvolume --mode 0755")).unwrap();
         assert_eq!(exec(node, name, "cd /root; ./subvolume"), errors, "{name}");
     }
+    let pattern = format!("*{}/*/payload/pids.max", node.cgroup);
+    let files = host::run(&["find", "/sys/fs/cgroup", "-ignore_readdir_race", "-path", &pattern]).unwrap();
+    let limits: String = files.lines().map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    assert_eq!(limits, "10000\n10000\n", "each container of a tenant has the default limit on processes");
     run("stop c1 --force").unwrap();
+    // What was allowed earlier ends with the permission.
+    run("project unset default restricted.containers.lowlevel").unwrap();
+    let refused = format!("{:#}", run("start c1").unwrap_err());
+    assert!(refused.contains("security.syscalls.deny_default: would let the container reach"), "{refused}");
+    run("project set default restricted.containers.lowlevel=allow").unwrap();
     run("config set c1 security.syscalls.allow=ioctl").unwrap();
     let refused = format!("{:#}", run("start c1").unwrap_err());
     assert!(refused.contains("could create Btrfs subvolumes"), "{refused}");

@@ -16,6 +16,7 @@ use basalt_types::server::Server;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::cmd::token;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -41,6 +42,8 @@ struct Inventory {
     pools: Vec<Pool>,
     certificates: Vec<Certificate>,
     groups: Vec<Group>,
+    /// The names in trust tokens that do not expire.
+    unlimited_tokens: Vec<String>,
 }
 
 pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
@@ -84,6 +87,7 @@ impl Inventory {
             pools: list(client, "storage-pools").await?,
             certificates: list(client, "certificates").await?,
             groups: list(client, "auth/groups").await?,
+            unlimited_tokens: token::without_expiry(client).await?,
         };
         // A tenant would get an incomplete list without an error.
         ensure!(inventory.projects.iter().any(|project| project.name == "default"), "the project default is hidden");
@@ -93,6 +97,13 @@ impl Inventory {
     fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();
         self.check_certificates(&mut changes);
+        for name in &self.unlimited_tokens {
+            changes.push(Change {
+                object: format!("trust token {name}"),
+                change: "it expires a day after the upgrade",
+                remedy: "use it by then, or make a new one afterwards: basalt trust token NAME".to_owned(),
+            });
+        }
         for project in &self.projects {
             if is_enabled(&project.config, "restricted") {
                 self.check_restricted_project(project, &mut changes);
@@ -154,6 +165,14 @@ impl Inventory {
         let has_quota = |pool: &Pool| {
             config.contains_key("limits.disk") || config.contains_key(&format!("limits.disk.pool.{}", pool.name))
         };
+        let is_unbounded = |(allowed, limit)| value(config, allowed) == "allow" && !config.contains_key(limit);
+        let counts = [("restricted.snapshots", "limits.snapshots"), ("restricted.backups", "limits.backups")];
+        if self.pools.iter().any(has_quota) && counts.into_iter().any(is_unbounded) {
+            add(
+                "its snapshots or backups can fill the pool despite its disk quota; new projects must limit their number",
+                format!("basalt project set {name} limits.snapshots=NUMBER limits.backups=NUMBER"),
+            );
+        }
         if self.pools.iter().any(|pool| pool.driver == "dir" && has_quota(pool)) {
             add(
                 "it cannot create containers or filesystem volumes in a dir pool, which does not enforce its disk quota",
@@ -190,6 +209,16 @@ impl Inventory {
         let leads_outside = config.keys().any(|key| key == "bridge.external_interfaces" || key.starts_with("tunnel."));
         let has_fixed_address = device.contains_key("ipv4.address") || device.contains_key("ipv6.address");
         network.managed && network.kind == "bridge" && (!has_dhcp || leads_outside && has_fixed_address)
+    }
+
+    /// Whether a device has a limit that its pool cannot enforce for a container.
+    fn has_unenforced_limit(&self, device: &Map) -> bool {
+        let pool = self.pools.iter().find(|pool| pool.name == value(device, "pool"));
+        match pool.map(|pool| pool.driver.as_str()) {
+            Some("dir") => device.contains_key("size"),
+            Some("zfs") => device.keys().any(|key| key.starts_with("limits.")),
+            Some(_) | None => false,
+        }
     }
 
     fn check_instance(&self, full: &Full, changes: &mut Vec<Change>) {
@@ -232,6 +261,20 @@ impl Inventory {
                 "if that matters, move it to a ZFS or Btrfs pool",
             );
         }
+        if is_container && devices.values().any(|device| self.has_unenforced_limit(device)) {
+            add(
+                "its pool does not enforce its size or I/O limit; it keeps working, but new containers with these are refused",
+                "unset the key, also in its profiles, or move it: ZFS and Btrfs limit sizes, Btrfs and dir limit I/O",
+            );
+        }
+        let paths: Vec<&str> = devices.values().map(|device| value(device, "path").trim_end_matches('/')).collect();
+        let is_repeated = |path: &&str| !path.is_empty() && paths.iter().filter(|other| *other == path).count() > 1;
+        if is_container && paths.iter().any(is_repeated) {
+            add(
+                "two of its devices have one path; it keeps working, but new containers with both are refused",
+                "remove one, or give both the same name",
+            );
+        }
         let is_device_disk =
             |device: &Map| value(device, "type") == "disk" && value(device, "source").starts_with("/dev/");
         if is_container && devices.values().any(is_device_disk) {
@@ -245,6 +288,38 @@ impl Inventory {
             add(
                 "it loses its traffic unless its addresses are assigned to its project, because Basalt does not hand them out",
                 "before the upgrade: set restricted.networks.subnets on the project, and ipv4.address on the interface",
+            );
+        }
+        let config = &instance.expanded_config;
+        let is_set = |key: &str| !value(config, key).is_empty();
+        let blocks_lowlevel = is_restricted
+            && project.is_some_and(|project| value(&project.config, "restricted.containers.lowlevel") != "allow");
+        let has_memory_quota = project.is_some_and(|project| project.config.contains_key("limits.memory"));
+        let escapes = is_set("security.syscalls.allow")
+            || is_set("security.syscalls.deny_default") && !is_enabled(config, "security.syscalls.deny_default")
+            || !["", "0"].contains(&value(config, "limits.kernel.rtprio"))
+            || has_memory_quota && value(config, "limits.memory.enforce") == "soft";
+        if is_container && blocks_lowlevel && escapes {
+            add(
+                "it does not start with its own system call list, real-time priority or a soft memory limit",
+                "unset those keys, or set restricted.containers.lowlevel=allow on the project",
+            );
+        }
+        if is_container && (is_set("raw.apparmor") || instance.architecture == "i686") {
+            add(
+                "it does not start on a host without AppArmor, because of raw.apparmor or its 32-bit architecture",
+                "check that `basalt doctor` finds AppArmor on all members",
+            );
+        }
+        let is_read_only_directory = |device: &Map| {
+            value(device, "source").starts_with('/')
+                && !value(device, "path").is_empty()
+                && is_enabled(device, "readonly")
+        };
+        if is_container && devices.values().any(is_read_only_directory) {
+            add(
+                "file systems below its read-only host directories become read-only, and later ones do not appear",
+                "add those that it writes to, or that are mounted later, as disks of their own",
             );
         }
         if is_enabled(&instance.expanded_config, "replication.failover") {
@@ -261,6 +336,26 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn disks_without_effect_are_listed() {
+        let instance =
+            |name: &str, kind: &str, devices| json!({"name": name, "type": kind, "expanded_devices": devices});
+        let instances = json!([
+            instance("slow", "container", json!({"root": {"path": "/", "pool": "tank", "limits.max": "9MB"}})),
+            instance("vm", "virtual-machine", json!({"root": {"path": "/", "pool": "tank", "limits.max": "9MB"}})),
+            instance("sized", "container", json!({"root": {"path": "/", "pool": "tank", "size": "1GiB"}})),
+            instance("hidden", "container", json!({"a": {"path": "/srv"}, "b": {"path": "/srv/"}})),
+        ]);
+        let inventory = Inventory {
+            instances: from_value(instances).unwrap(),
+            pools: from_value(json!([{"name": "tank", "driver": "zfs"}])).unwrap(),
+            ..Inventory::default()
+        };
+        let changes = inventory.changes();
+        let names: Vec<&str> = changes.iter().filter_map(|change| change.object.split(' ').nth(1)).collect();
+        assert_eq!(names, ["slow", "hidden"]);
+    }
 
     #[test]
     fn only_affected_objects_are_listed() {
