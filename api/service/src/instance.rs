@@ -148,11 +148,15 @@ fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
 async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
     call.check_tag(|| volatile::tag(instance))?;
     let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
+    spec::unfulfilled::check(&call.view, &instance.project, &changed, Some(&instance.spec))?;
     let expect = call.bound_to(instance.generation);
     let concerns_guest = !changed.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
     let taken_back = volatile::taken_back(instance, &changed);
     let may_resize = changed.devices != instance.spec.devices || changed.profiles != instance.spec.profiles;
+    if may_resize {
+        spec::check_effect(&call.view, &instance.project, &changed, Some(instance))?;
+    }
     let spec = Box::new(volatile::without_present(&instance.spec, changed));
     let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect, spec });
     if may_resize {

@@ -77,10 +77,9 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
         generation: Generation(1),
     };
     let (location, project) = (format!("/1.0/profiles/{}", profile.name), profile.project.clone());
-    let unlimited = spec::root_disk::warning(&call.view, None, &profile.devices, &Default::default());
     call.propose(Command::Profile(ProfileCommand::Add(profile))).await?;
     call.happened("profile-created", location.clone(), Some(&project));
-    outcome::warned(outcome::created(&location), unlimited)
+    outcome::created(&location)
 }
 
 pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
@@ -108,13 +107,11 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
     call.check_tag(|| tag(present))?;
     let devices = spec::edited_devices(&call.view, changed.devices, &present.devices)?;
-    let hidden = spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
+    spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
     let config = config(call, &present.config, changed.config)?;
     let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
     spec::vm::check_users(&call.view, present, &after)?;
-    let mut warnings = spec::taken_port::warnings(&call.view, &devices, &present.devices);
-    warnings.extend(hidden);
-    warnings.extend(spec::root_disk::warning(&call.view, None, &devices, &present.devices));
+    spec::unfulfilled::check_users(&call.view, present, &after)?;
     let concerned =
         await_applied::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
             || devices != present.devices;
@@ -128,13 +125,14 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
         devices,
     });
     if may_resize {
+        spec::unenforced::check_users(&call.view, &after, |project| call.who.sees(project))?;
         let users: Vec<_> = call.view.profile_users(&present.project, &present.name).collect();
         crate::root_size::check_content(call, &update, &users).await?;
     }
     let updated = call.propose(update).await?;
     call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
     let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
-    late.notify(outcome::warned(outcome::done(), warnings))
+    late.notify(outcome::done())
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

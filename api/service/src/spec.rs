@@ -3,15 +3,16 @@
 
 mod clash;
 mod complete;
-mod failover_without_standby;
 mod fixed_address;
-mod imposed;
 pub mod lost_interface;
 mod nat;
 mod network_devices;
 pub mod root_disk;
 mod saved_memory;
+mod standby_gaps;
 pub mod taken_port;
+pub mod unfulfilled;
+pub mod unenforced;
 pub(crate) mod unsupported;
 pub mod vm;
 
@@ -26,7 +27,7 @@ use basalt_types::{Devices, Map};
 
 use crate::error::Error;
 pub use clash::check_users;
-pub use complete::{complete, warnings};
+pub use complete::{check_effect, complete, warnings};
 
 /// Parses an instance type.
 ///

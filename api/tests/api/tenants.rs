@@ -127,9 +127,14 @@ async fn a_new_restricted_project_filters_its_interfaces() {
         let (client, tenant) = (world.client(), tenant(&world, config).await);
         let devices = json!({"eth0": {"type": "nic", "network": "basaltbr0", "security.mac_filtering": "false"}});
         let body = json!({"name": "a", "source": {"type": "none"}, "devices": devices});
-        let answer = tenant.post("/1.0/instances?project=lab", body).await;
-        let warnings = format!("{:?}", answer.headers);
-        assert_eq!(warnings.contains("security.mac_filtering of eth0 stays on"), filters == "true", "{warnings}");
+        let mut answer = tenant.post("/1.0/instances?project=lab", body).await;
+        if filters == "true" {
+            let refused = answer.error(400);
+            assert!(refused.starts_with("devices.eth0.security.mac_filtering: the project requires"), "{refused}");
+            let devices = json!({"eth0": {"type": "nic", "network": "basaltbr0"}});
+            let body = json!({"name": "a", "source": {"type": "none"}, "devices": devices});
+            answer = tenant.post("/1.0/instances?project=lab", body).await;
+        }
         client.done(answer).await;
         // A preseed names only its own keys.
         let preseed = json!({"config": {"restricted": "true", "features.profiles": "false"}});
@@ -224,15 +229,22 @@ async fn a_tenant_lists_and_restores_only_its_own_backups() {
 }
 
 #[tokio::test]
-async fn what_a_disk_quota_does_not_bound_is_named() {
+async fn what_a_disk_quota_does_not_bound_is_refused() {
     let world = World::of(1).await;
     let (client, project) = (world.client(), "/1.0/projects/default");
     let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
     client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
     let config = json!({"restricted": "true", "limits.disk": "9GiB"});
     client.patch(project, json!({"config": config})).await.ok();
-    let allowed = client.patch(project, json!({"config": {"restricted.snapshots": "allow"}})).await;
-    assert!(allowed.header("warning").contains("set limits.snapshots"), "{allowed:?}");
+    for what in ["snapshots", "backups"] {
+        let permission = format!("restricted.{what}");
+        let limit = format!("limits.{what}");
+        let refused = client.patch(project, json!({"config": {&permission: "allow"}})).await.error(400);
+        assert!(refused.contains(&format!("set {limit}")), "{refused}");
+        client.patch(project, json!({"config": {&permission: "allow", &limit: "5"}})).await.ok();
+    }
+    let for_pool = json!({"limits.disk": "", "limits.disk.pool.default": "9GiB", "limits.snapshots": ""});
+    assert!(client.patch(project, json!({"config": for_pool})).await.error(400).contains("set limits.snapshots"));
     let made = client.post("/1.0/instances", json!({"name": "c1", "source": {"type": "none"}})).await;
     assert!(made.error(400).contains("a ZFS or Btrfs pool"), "{made:?}");
 }
@@ -246,13 +258,15 @@ async fn backups_from_a_closed_pool_come_back_in_another() {
     client.post("/1.0/backup-targets", target).await.ok();
     client.post("/1.0/storage-pools", json!({"name": "safe", "driver": "btrfs"})).await.ok();
     let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
+    world.set_default_driver(basalt_model::pool::PoolKind::Btrfs);
     client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
     client.post(VOLUMES, json!({"name": "data", "config": {"size": "1GiB"}})).await.ok();
     let devices = json!({"data": {"type": "disk", "pool": "default", "source": "data", "path": "/srv"}});
     let db = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
     client.done(client.post("/1.0/instances", db).await).await;
     client.done(client.post(&format!("{NAS}/backups"), json!({"name": "db"})).await).await;
-    // An earlier release accepted the quota.
+    // An earlier release accepted the size and the quota.
+    world.set_default_driver(basalt_model::pool::PoolKind::Dir);
     world.set_level(basalt_model::level::LEVEL_10);
     client.patch("/1.0/projects/default", json!({"config": {"restricted": "true", "limits.disk": "9GiB"}})).await.ok();
     world.set_level(basalt_model::level::LEVEL_11);
@@ -266,4 +280,52 @@ async fn backups_from_a_closed_pool_come_back_in_another() {
     client.done(client.post(&backup, json!({"name": "old"})).await).await;
     let devices = client.get("/1.0/instances/old").await.ok()["expanded_devices"].clone();
     assert_eq!((&devices["root"]["pool"], &devices["data"]["pool"]), (&json!("safe"), &json!("safe")));
+}
+
+#[tokio::test]
+async fn settings_that_an_instance_would_not_get_are_refused() {
+    let world = World::of(1).await;
+    let client = world.client();
+    world.create_on("a", false, "").await;
+    let disk = json!({"type": "disk", "source": "/srv", "path": "/srv", "readonly": "true", "propagation": "rslave"});
+    let shared_range = json!({"security.idmap.isolated": "false", "security.idmap.size": "100000"});
+    for (change, field) in [
+        (json!({"config": {"replication.failover": "true"}}), "config.replication.failover: "),
+        (json!({"devices": {"data": disk}}), "devices.data.propagation: "),
+    ] {
+        for path in ["/1.0/instances/a", "/1.0/profiles/default"] {
+            let refused = client.patch(path, change.clone()).await.error(400);
+            assert!(refused.starts_with(field), "{path}: {refused}");
+        }
+    }
+    let new = json!({"name": "b", "source": {"type": "none"}, "config": shared_range});
+    assert!(client.post("/1.0/instances", new).await.error(400).starts_with("config.security.idmap.size: "));
+    let both = json!({"config": {"replication.failover": "true", "replication.targets": "1"}});
+    client.patch("/1.0/instances/a", both).await.ok();
+    client.patch("/1.0/instances/a", json!({"config": {"replication.targets": "0"}})).await.error(400);
+}
+
+#[tokio::test]
+async fn a_tenant_cannot_lift_the_confinement_of_its_container() {
+    let world = World::of(1).await;
+    let client = world.client();
+    let tenant = tenant(&world, json!({"limits.memory": "4GiB"})).await;
+    let escapes = [
+        ("security.syscalls.deny_default", "false"),
+        ("security.syscalls.allow", "socket"),
+        ("limits.kernel.rtprio", "99"),
+        ("limits.memory.enforce", "soft"),
+    ];
+    let create = async |name: &str, key: &str, value: &str| {
+        let body = json!({"name": name, "source": {"type": "none"}, "config": {"limits.memory": "128MiB", key: value}});
+        tenant.post("/1.0/instances?project=lab", body).await
+    };
+    for (key, value) in escapes {
+        let refused = create("a", key, value).await.error(400);
+        assert!(refused.starts_with(&format!("config.{key}: would let the container")), "{refused}");
+    }
+    client.patch("/1.0/projects/lab", json!({"config": {"restricted.containers.lowlevel": "allow"}})).await.ok();
+    for (number, (key, value)) in escapes.into_iter().enumerate() {
+        client.done(create(&format!("c{number}"), key, value).await).await;
+    }
 }

@@ -149,6 +149,13 @@ pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
             wanted_spec(call, &project, &body, image.as_ref())?
         }
     };
+    let original = if matches!(spec.origin, Origin::Copy(_)) {
+        let (source, _, copied) = copy::source(call, &project, &body)?;
+        Some(Instance { spec: copied, ..source })
+    } else {
+        None
+    };
+    spec::check_effect(&call.view, &project, &spec, original.as_ref())?;
     let now = clock::now();
     Ok(Instance {
         // A version 7 UUID starts with the time, so instances are listed in the order of their creation.
@@ -205,5 +212,6 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         devices: spec::edited_devices(&call.view, body.devices.clone(), &Default::default())?,
         profiles: spec::profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default))?,
     };
+    spec::unfulfilled::check(&call.view, project, &spec, None)?;
     spec::complete(&call.view, project, spec, None)
 }

@@ -12,8 +12,8 @@ use basalt_types::{Devices, Map};
 use rand::RngExt;
 
 use super::{
-    changed, clash, failover_without_standby, fixed_address, imposed, invalid_device, nat, new_values, own_places,
-    root_disk, taken_port, vm,
+    changed, clash, fixed_address, invalid_device, nat, new_values, own_places, root_disk, standby_gaps, taken_port,
+    unenforced, vm,
 };
 use crate::error::Error;
 
@@ -51,6 +51,21 @@ pub fn complete(
     Ok(spec)
 }
 
+/// Refuses disks and limits that would have no effect, unless `former` has them too: the instance that is changed or
+/// copied. Saved data is exempt, so this is no part of [`complete`].
+///
+/// # Errors
+/// Names the device.
+pub fn check_effect(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    former: Option<&Instance>,
+) -> Result<(), Error> {
+    clash::check_paths(state, project, spec, former)?;
+    unenforced::check(state, project, spec, former)
+}
+
 /// Returns what users should know of a spec that is accepted and replaces that of `present`: values that have no effect,
 /// or not yet.
 pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Instance>) -> Vec<String> {
@@ -59,19 +74,18 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
     }
     let (_, devices) = replaced(present.map(|present| &present.spec));
     let mut all = Vec::new();
-    let own = root_disk::warning(state, Some(spec.kind), &spec.devices, devices);
-    all.extend(own.or_else(|| present.is_none().then(|| root_disk::under_quota(state, project, spec)).flatten()));
+    if present.is_none() {
+        all.extend(unenforced::warning(state, project, spec));
+        all.extend(clash::warning(state, project, spec));
+    }
     if present.is_none() && spec.kind == Kind::VirtualMachine {
         let pool = state.root_pool(project, spec).and_then(|name| state.pools.get(&name));
         all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));
     }
-    all.extend(clash::warning(state, project, spec, present.map(|present| &present.spec)));
     all.extend(present.and_then(|present| vm::warning(state, spec, present)));
-    all.extend(imposed::warnings(state, project, spec, devices));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
     all.extend(fixed_address::warnings(state, project, spec, present));
-    all.extend(present.map(|present| failover_without_standby::gaps(state, spec, present)).unwrap_or_default());
-    all.extend(failover_without_standby::warning(state, project, spec, present.map(|present| &present.spec)));
+    all.extend(present.map(|present| standby_gaps::gaps(state, spec, present)).unwrap_or_default());
     all
 }
 

@@ -71,7 +71,8 @@ pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> 
     })
 }
 
-fn refuse(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
+/// Refuses the first fault that is new.
+pub(super) fn refuse(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
     match after.into_iter().find(|fault| !before.contains(fault)) {
         None => Ok(()),
         Some((field, why)) => Err(Error::invalid(field, why)),

@@ -1,0 +1,17 @@
+//! What standby copies leave out.
+
+use basalt_model::ClusterState;
+use basalt_model::instance::{Instance, Spec};
+
+/// Returns the gaps that a spec opens in the protection of an instance, or of those that share its storage volumes.
+pub(super) fn gaps(state: &ClusterState, spec: &Spec, present: &Instance) -> Vec<String> {
+    let (mut after, changed) = (state.clone(), Instance { spec: spec.clone(), ..present.clone() });
+    after.instances.insert(changed.id, changed.clone());
+    let mut gaps = Vec::new();
+    for instance in after.group_of(&changed).instances.into_iter().filter(|i| i.project == present.project) {
+        let known = state.instances.get(&instance.id).map(|old| state.standby_warnings(old)).unwrap_or_default();
+        let new = after.standby_warnings(instance).into_iter().filter(|warning| !known.contains(warning));
+        gaps.extend(new.map(|warning| format!("{}: {warning}", instance.name)));
+    }
+    gaps
+}

@@ -1,0 +1,109 @@
+//! Settings that an instance would not get as they are written. They may come from the instance and from its profiles.
+//!
+//! Only what a user has just written is refused. Copies, imports and restores bring their settings along, and a fault
+//! that an instance already has blocks no other change.
+
+use basalt_model::device::{self, Device};
+use basalt_model::instance::{Config, Kind, Spec};
+use basalt_model::keys::disk::PROPAGATION;
+use basalt_model::keys::instance::{
+    REPLICATION_FAILOVER, REPLICATION_TARGETS, SECURITY_IDMAP_BASE, SECURITY_IDMAP_ISOLATED, SECURITY_IDMAP_SIZE,
+};
+use basalt_model::keys::nic::{SECURITY_IPV4_FILTERING, SECURITY_IPV6_FILTERING, SECURITY_MAC_FILTERING};
+use basalt_model::keys::project::RESTRICTED_DEVICES_NIC_FILTERING;
+use basalt_model::microvm::Fault;
+use basalt_model::profile::Profile;
+use basalt_model::{ClusterState, ProjectName};
+use basalt_types::Map;
+
+use super::vm::refuse;
+use crate::error::Error;
+
+/// Checks an instance, except for faults that the `present` one has, too.
+///
+/// # Errors
+/// Names the key at fault.
+pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Spec>) -> Result<(), Error> {
+    let after = faults(state, project, spec);
+    if after.is_empty() {
+        return Ok(());
+    }
+    refuse(&present.map(|present| faults(state, project, present)).unwrap_or_default(), after)
+}
+
+/// Checks the instances that use the `present` profile, which becomes the `changed` one.
+///
+/// # Errors
+/// Names the key at fault.
+pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
+    let mut after = state.clone();
+    after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
+    for user in state.profile_users(&present.project, &present.name) {
+        let new = faults(&after, &user.project, &user.spec);
+        if !new.is_empty() {
+            refuse(&faults(state, &user.project, &user.spec), new)?;
+        }
+    }
+    Ok(())
+}
+
+fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault> {
+    let config = state.expanded_config(project, spec);
+    let mut faults = Vec::new();
+    let is_shared = || state.root_pool(project, spec).is_some_and(|pool| state.is_shared_pool(&pool));
+    if REPLICATION_FAILOVER.of(&config) && REPLICATION_TARGETS.of(&config) == 0 && !is_shared() {
+        let why = format!("needs a copy on another member: set {REPLICATION_TARGETS} too, or turn both off together");
+        faults.push((format!("config.{REPLICATION_FAILOVER}"), why));
+    }
+    if spec.kind == Kind::Container {
+        let escapes = state.forbidden_escapes(project, &config);
+        faults.extend(escapes.into_iter().map(|(key, why)| (format!("config.{key}"), why)));
+        faults.extend(unused_id_range(&spec.config, &config));
+    }
+    for (name, expanded) in state.expanded_devices(project, spec) {
+        let imposed = spec.devices.get(&name).and_then(|own| imposed_filter(own, &expanded));
+        let fault = imposed.or_else(|| unused_propagation(&expanded));
+        faults.extend(fault.map(|(key, why)| (format!("devices.{name}.{key}"), why)));
+    }
+    faults
+}
+
+/// Finds a range that a container asks for itself, while it shares that of others.
+fn unused_id_range(own: &Config, expanded: &Config) -> Option<Fault> {
+    if SECURITY_IDMAP_ISOLATED.of(expanded) {
+        return None;
+    }
+    let key =
+        [SECURITY_IDMAP_BASE.name(), SECURITY_IDMAP_SIZE.name()].into_iter().find(|key| own.contains_key(*key))?;
+    Some((format!("config.{key}"), format!("has no effect with {SECURITY_IDMAP_ISOLATED}=false: unset one of them")))
+}
+
+/// Finds a filter that a device turns off, and its project turns on again.
+fn imposed_filter(own: &Map, expanded: &Map) -> Option<(&'static str, String)> {
+    let still_off = filters_turned_off(expanded);
+    let key = filters_turned_off(own).into_iter().find(|key| !still_off.contains(key))?;
+    Some((
+        key,
+        format!("the project requires this filter: unset the key, or set {RESTRICTED_DEVICES_NIC_FILTERING}=optional"),
+    ))
+}
+
+fn filters_turned_off(properties: &Map) -> Vec<&'static str> {
+    let filters = [
+        (SECURITY_MAC_FILTERING.name(), SECURITY_MAC_FILTERING.of(properties) == Some(true)),
+        (SECURITY_IPV4_FILTERING.name(), SECURITY_IPV4_FILTERING.of(properties)),
+        (SECURITY_IPV6_FILTERING.name(), SECURITY_IPV6_FILTERING.of(properties)),
+    ];
+    filters.into_iter().filter(|(key, is_on)| properties.contains_key(*key) && !is_on).map(|(key, _)| key).collect()
+}
+
+/// Finds a disk that asks for later mounts of the host, which would come without its restrictions.
+fn unused_propagation(properties: &Map) -> Option<(&'static str, String)> {
+    if !matches!(PROPAGATION.text(properties)?, "slave" | "rslave" | "shared" | "rshared") {
+        return None;
+    }
+    let Ok(Device::Mount(mount)) = device::parse(properties) else { return None };
+    let is_restricted = mount.readonly || mount.options.flags.iter().any(|flag| flag.restricts());
+    let why = "later mounts of the host would lack readonly and raw.mount.options: unset it, and add them as disks";
+    is_restricted.then(|| (PROPAGATION.name(), why.to_owned()))
+}
