@@ -190,11 +190,11 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
     if !call.who.full() {
         managed::check(&project.config, &basalt_types::Map::new())?;
     }
-    let warnings = unbounded::warnings(&project, None);
+    unbounded::check(&project, None)?;
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
     call.happened("project-created", location.clone(), Some(&name));
-    outcome::warned(outcome::created(&location), warnings)
+    outcome::created(&location)
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
@@ -232,7 +232,17 @@ async fn update(call: &Call, present: &Project, description: String, given: basa
     if !call.who.full() {
         managed::check(&changed.config, &present.config)?;
     }
-    let warnings = unbounded::warnings(&changed, Some(present));
+    unbounded::check(&changed, Some(present))?;
+    let confinement_keys = [
+        project::RESTRICTED.name(),
+        project::RESTRICTED_DEVICES_NIC_FILTERING.name(),
+        project::RESTRICTED_NETWORKS_REACHABLE.name(),
+        project::RESTRICTED_NETWORKS_SUBNETS.name(),
+    ];
+    if confinement_keys.iter().any(|key| changed.config.get(*key) != present.config.get(*key)) {
+        let has_instances = |member| call.view.living_on(member).any(|instance| instance.project == present.name);
+        call.check_members_follow(has_instances).await?;
+    }
     let update = ProjectCommand::Update {
         name: changed.name,
         // A project manager must not undo a concurrent change that it has no right to make.
@@ -242,7 +252,7 @@ async fn update(call: &Call, present: &Project, description: String, given: basa
     };
     call.propose(Command::Project(update)).await?;
     call.happened("project-updated", format!("/1.0/projects/{}", present.name), Some(&present.name));
-    outcome::warned(outcome::done(), warnings)
+    outcome::done()
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

@@ -9,7 +9,8 @@ fn larger_snapshots(storage: &str) {
     let bed = Testbed::cluster(&Options { storage: storage.into(), ..Options::fake(1) }).unwrap();
     let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
     let quota = "-c restricted=true -c restricted.snapshots=allow -c restricted.backups=allow -c limits.disk=200MiB";
-    run(node, &format!("project create t -c features.profiles=true {quota}"));
+    let counts = "-c limits.snapshots=100 -c limits.backups=100";
+    run(node, &format!("project create t -c features.profiles=true {quota} {counts}"));
     let tenant = |line: &str, succeeds| stderr(node, &format!("--project t {line}"), succeeds);
     for line in [
         "storage volume create default v size=32MiB",

@@ -6,20 +6,29 @@ use basalt_model::keys::project::{
 use basalt_model::project::Project;
 use basalt_model::restriction;
 
-/// Returns a warning for each such setting that the `present` project does not have.
-pub(super) fn warnings(project: &Project, present: Option<&Project>) -> Vec<String> {
+use crate::error::Error;
+
+/// Refuses such a setting, unless the `present` project has it.
+pub(super) fn check(project: &Project, present: Option<&Project>) -> Result<(), Error> {
     let known = present.map(gaps).unwrap_or_default();
-    gaps(project).into_iter().filter(|gap| !known.contains(gap)).collect()
+    match gaps(project).into_iter().find(|gap| !known.contains(gap)) {
+        Some(why) => Err(Error::invalid("config", why)),
+        None => Ok(()),
+    }
 }
 
 fn gaps(project: &Project) -> Vec<String> {
     let is_set = |key: &str| project.config.contains_key(key);
-    if !restriction::restricted(project) || !is_set(LIMITS_DISK.name()) {
+    // The limits for single pools begin with the same name, and 0 only hides a pool.
+    let has_quota = project.config.iter().any(|(key, value)| key.starts_with(LIMITS_DISK.name()) && value != "0");
+    if !restriction::restricted(project) || !has_quota {
         return Vec::new();
     }
     let kept = [("snapshots", RESTRICTED_SNAPSHOTS, LIMITS_SNAPSHOTS), ("backups", RESTRICTED_BACKUPS, LIMITS_BACKUPS)];
     kept.into_iter()
         .filter(|(_, key, limit)| !restriction::blocks(project, key) && !is_set(limit.name()))
-        .map(|(what, _, limit)| format!("{LIMITS_DISK} does not count the data of {what}: set {limit} to bound it"))
+        .map(|(what, _, limit)| {
+            format!("{LIMITS_DISK} does not count the data of {what}: set {limit} too, to bound it")
+        })
         .collect()
 }
