@@ -464,6 +464,7 @@ async fn nothing_replaces_the_content_of_a_protected_instance() {
 async fn a_refresh_brings_the_configuration() {
     let world = World::of(2).await;
     let client = world.client();
+    world.set_default_driver(basalt_model::pool::PoolKind::Btrfs);
     let root = |size: &str| json!({"root": {"type": "disk", "path": "/", "pool": "default", "size": size}});
     let first = json!({"config": {"user.old": "1", "security.protection.delete": "true"}, "devices": root("8MiB")});
     world.create("a", false).await;
@@ -484,9 +485,11 @@ async fn a_refresh_brings_the_configuration() {
     client.post("/1.0/instances", refresh("b", json!({"colour": "red"}))).await.error(400);
     assert_eq!(client.get("/1.0/instances/b").await.ok(), before);
 
-    let answer = client.post("/1.0/instances?target=node2", refresh("b", json!({"user.given": "3"}))).await;
+    let refused = client.post("/1.0/instances?target=node2", refresh("b", json!({}))).await.error(400);
+    assert!(refused.starts_with("target: b exists already on another member"), "{refused}");
+    let answer = client.post("/1.0/instances", refresh("b", json!({"user.given": "3"}))).await;
     let warnings = format!("{:?}", answer.headers);
-    assert!(warnings.contains("keeps its member") && warnings.contains("does not have: user.old"), "{warnings}");
+    assert!(warnings.contains("does not have: user.old"), "{warnings}");
     client.done(answer).await;
     let after = client.get("/1.0/instances/b").await.ok();
     let mut config = before["config"].clone();

@@ -75,6 +75,7 @@ fn configuration(
         Err(why) if has_changes => return Err(why),
         Err(why) => return Ok((None, vec![refresh_config::unchanged(target, &why)])),
     };
+    check_member(call, target)?;
     let kept = not_changed(call, (source, target), &new);
     // A key in the request also replaces one that the copy would keep.
     let mut given = new.config.clone();
@@ -91,12 +92,20 @@ fn configuration(
     Ok((Some(wanted), warnings))
 }
 
+/// Refuses another member than that of the copy, whose user would expect the data to be there.
+fn check_member(call: &Call, copy: &Instance) -> Result<(), Error> {
+    let Some(owner) = copy.placement.owner().and_then(|(node, _)| call.view.members.get(&node)) else { return Ok(()) };
+    if call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str()) {
+        let why = format!("{} exists already on another member: move it first, or leave out the target", copy.name);
+        return Err(Error::invalid("target", why));
+    }
+    Ok(())
+}
+
 /// Returns a warning if the request asks for something that only a `new` copy can get.
 fn not_changed(call: &Call, (source, target): (&Instance, &Instance), new: &Spec) -> Option<String> {
     let pool = |instance: &Instance| call.view.root_pool(&instance.project, &instance.spec);
-    let owner = target.placement.owner().and_then(|(node, _)| call.view.members.get(&node))?;
     let asked = [
-        ("member", call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str())),
         ("storage pool", ![pool(source), pool(target)].contains(&call.view.root_pool(&target.project, new))),
         ("property ephemeral", new.ephemeral && !source.spec.ephemeral && !target.spec.ephemeral),
     ];
