@@ -132,6 +132,29 @@ fn templates_are_filled_in_before_the_guest_starts() {
     restart(&api, "t1");
     assert_eq!(exec(node, "t1", "cat /etc/hostname"), "mine\n");
 
+    // An immutable file outlasts restarts, but does not give a renamed container its former name.
+    let protect = |name: &str, flag: &str, file: &str| {
+        let state = node.basalt(&["query", &format!("/1.0/instances/{name}/state")]).unwrap();
+        let pid = serde_json::from_str::<Value>(&state).unwrap()["pid"].clone();
+        host::run(&["chattr", flag, &format!("/proc/{pid}/root{file}")]).unwrap();
+    };
+    exec(node, "t1", "echo mine > /etc/motd");
+    protect("t1", "+i", "/etc/motd");
+    protect("t1", "+i", "/etc/issue");
+    restart(&api, "t1");
+    assert_eq!(exec(node, "t1", "cat /etc/motd /etc/issue"), "mine\nt1\n");
+    api.act("t1", "stop", true).unwrap();
+    api.run("POST", "/1.0/instances/t1", &json!({"name": "t3"})).unwrap();
+    let refused = format!("{:#}", api.act("t3", "start", false).unwrap_err());
+    assert!(refused.contains("/etc/issue: the file is immutable") && refused.contains("metadata edit t3"), "{refused}");
+    api.act("t3", "stop", true).unwrap();
+    api.run("POST", "/1.0/instances/t3", &json!({"name": "t1"})).unwrap();
+    // The file already has what this asks for.
+    api.run("PATCH", "/1.0/instances/t1", &json!({"config": {"volatile.apply_template": "rename"}})).unwrap();
+    api.act("t1", "start", false).unwrap();
+    protect("t1", "-i", "/etc/motd");
+    protect("t1", "-i", "/etc/issue");
+
     // A link in the guest must not lead outside of it.
     let outside = bed.dir().join("outside");
     std::fs::write(&outside, "untouched").unwrap();

@@ -92,11 +92,18 @@ pub(super) async fn render(
             Kind::Container => {
                 // Only the files of `start` are rendered again after a power failure.
                 let needs_sync = *trigger != "start" || template.create_only;
-                match write(&files, guest, Path::new(path), made, needs_sync).await {
+                match write(&files, guest, Path::new(path), made.clone(), needs_sync).await {
                     Ok(()) => {}
-                    // Its user has made it immutable, and could not undo that in a container that does not start.
+                    // Its user has made it immutable, and wants it to outlast restarts.
+                    Err(FileError::Permission) if *trigger == "start" => {}
+                    // A copy or a renamed container would otherwise run with the identity of another.
                     Err(FileError::Permission) => {
-                        tracing::warn!(instance = %instance.name, path, "skipping the template of a protected file");
+                        if !has_content(&files, guest, Path::new(path), &made).await {
+                            return Err(failed(format!(
+                                "the file is immutable: to keep it, remove its template with `basalt config metadata \
+                                 edit {name}`"
+                            )));
+                        }
                     }
                     Err(error) => return Err(failed(error.to_string())),
                 }
@@ -228,6 +235,12 @@ async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, Str
         Err(FileError::NotFound | FileError::NotDir) => Ok(false),
         Err(error) => Err(error.to_string()),
     }
+}
+
+async fn has_content(files: &NodeFiles, guest: Tree, path: &Path, content: &[u8]) -> bool {
+    let how = OpenOptions { read: true, ..OpenOptions::default() };
+    let Ok(file) = files.open(guest, path, how).await else { return false };
+    file.read_at(0, content.len() + 1).await.is_ok_and(|found| found == content)
 }
 
 async fn write(
