@@ -96,8 +96,8 @@ table! {
         "Additional configuration lines for the bridge's dnsmasq, which validates them first.", live,
         since(LEVEL_9);
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
-        "Comma-separated access control lists for traffic between the bridge and everything else, its member included. \
-         Traffic between guests on the bridge is not filtered. Their rules can match addresses only.", live;
+        "Comma-separated access control lists for the traffic of the bridge's guests, also with each other and with \
+         their member. Their rules can match addresses only.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: Key<&'static str> = "security.acls.default.egress.action", ACTION, "reject",
         "Action for unmatched traffic from guests.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: Key<bool> = "security.acls.default.egress.logged", BOOL, "false",

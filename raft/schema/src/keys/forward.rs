@@ -8,8 +8,8 @@ use super::{Family, OptionalKey, table};
 table! {
     "network_forward", "Forwards",
     "Set with `basalt network forward set NETWORK ADDRESS`. On a logical network, a forward listens on an uplink \
-     address. On a bridge network, it works on the member that has the address on an interface, such as `lo`, and \
-     reaches only instances on that member.";
+     address. On a bridge network, it works on the member that has the address on an interface, such as `lo`. It \
+     reaches instances on other members if the bridge spans the cluster.";
 
     TARGET_ADDRESS: OptionalKey<Vec<IpAddr>> = "target_address", ADDRESSES, "none",
         "Default target for traffic that matches none of the forward's ports.", live;
