@@ -46,6 +46,12 @@ fn each_command_sends_what_its_action_sends() {
     web::run("commands", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
 }
 
+#[test]
+fn the_overview_has_one_true_finding_for_each_cause() {
+    require!(facility::testbed().or_else(facility::browser));
+    web::run("findings", &Testbed::cluster(&Options::fake(1)).unwrap(), &[]).unwrap();
+}
+
 /// The console adds up the space of each `disk` once.
 #[test]
 fn pools_on_one_file_system_report_one_disk() {

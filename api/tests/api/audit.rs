@@ -388,3 +388,16 @@ async fn copies_backups_and_the_end_with_a_project_are_found_under_the_instance(
     eventually("the deletion is recorded", async || traced().await.len() >= 4).await;
     assert_eq!(traced().await, ["Read for copy", "Backup requested", "File read from backup", "Deleted with project"]);
 }
+
+#[tokio::test]
+async fn the_end_with_a_member_is_found_under_the_instance() {
+    let world = World::of(2).await;
+    world.create_on("web", false, "?target=node2").await;
+    world.propose(offline(2)).await;
+    world.client().delete("/1.0/cluster/members/node2?force=1").await.ok();
+    let is_recorded = async || {
+        let all = records(&world, "object=/1.0/instances/web").await;
+        all.iter().any(|record| record.action == "deleted-with-member" && record.identity.starts_with("unix/"))
+    };
+    eventually("the deletion is recorded", is_recorded).await;
+}

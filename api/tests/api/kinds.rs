@@ -89,3 +89,12 @@ async fn settings_that_would_not_take_effect_are_refused() {
     let root = json!({"devices": {"root": {"type": "disk", "path": "/", "pool": "default", "size": "10"}}});
     assert!(client.patch("/1.0/profiles/default", root).await.error(400).contains("10GiB"));
 }
+
+#[tokio::test]
+async fn a_device_may_be_named_after_its_path() {
+    let world = World::of(1).await;
+    let client = world.client();
+    let devices = json!({"/dev/mem": {"type": "unix-char", "path": "/dev/mem"}});
+    client.post("/1.0/profiles", json!({"name": "raw", "devices": devices})).await.ok();
+    assert_eq!(client.get("/1.0/profiles/raw").await.ok()["devices"], devices);
+}

@@ -71,6 +71,37 @@ on_both!(a_vm_is_migrated_copied_and_survives_its_frozen_member, ignore = "make 
 on_both!(a_new_cluster_recovers_the_volumes, ignore = "make deep");
 on_both!(failovers_lose_no_flushed_write, ignore = "make deep");
 
+#[test]
+#[ignore = "make deep"]
+fn a_stall_delays_no_local_pool_and_no_later_move_on_ceph() {
+    require!(basalt_facility::ceph::missing());
+    let (bed, storage, _) = cluster("ceph").unwrap();
+    let Storage::Ceph(ceph) = &storage else { unreachable!("the driver is ceph") };
+    import_busybox(&bed).unwrap();
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
+    for node in &bed.nodes {
+        basalt(first, &format!("storage create local dir --target {}", node.name));
+    }
+    basalt(first, "storage create local dir");
+    basalt(first, &format!("create busybox shared --target {}", first.name));
+    basalt(first, &format!("create busybox local --storage local --target {}", second.name));
+
+    ceph.suspend_osd(true);
+    second.restart().unwrap();
+    let restarted = Instant::now();
+    basalt(second, "start local");
+    assert!(restarted.elapsed() < 8 * SECOND, "the start took {:?}", restarted.elapsed());
+    let is_unavailable = || Ok(basalt(first, "warning list").contains("Storage pool unavailable"));
+    wait::until_true("the member reports the stall", 180 * SECOND, is_unavailable).unwrap();
+
+    ceph.suspend_osd(false);
+    ceph.run("rbd ls default");
+    basalt(first, &format!("move shared --target {}", second.name));
+    basalt(first, "start shared");
+    basalt(first, "delete shared local --force");
+}
+
 /// Returns the cluster with short leases, and when it got those.
 fn cluster(driver: &str) -> Result<(Testbed, Storage, Instant)> {
     let bed = Testbed::start(&Options { storage: driver.into(), ..Options::real(3) })?;

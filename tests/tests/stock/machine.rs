@@ -29,6 +29,8 @@ fn all_clients_use_one_vm() {
     let (mut rows, mut bed) = start(Client::Basalt);
     // Outside the rows, so that the clean-up after a failed one does not delete it.
     ready(&bed);
+    has_secure_boot(&bed);
+    replaces_files(&bed);
     reset_graphics(&bed);
     sessions(&mut rows, &bed);
     hardware(&mut rows, &bed);
@@ -223,6 +225,34 @@ fn files(bed: &Bed) {
     guest(bed, "rm /root/sent");
 }
 
+/// Checks that the firmware enforces Secure Boot, and that Linux finds Microsoft's old and new certificates in its variables.
+fn has_secure_boot(bed: &Bed) {
+    let script = "mkdir /run/efi; modprobe efivarfs; mount -t efivarfs efivarfs /run/efi; cd /run/efi
+        echo enforced $(od -An -tu1 -j4 SecureBoot-8*) $(strings KEK-8* | grep -o 'KEK.*CA 20..') $(grep Microsoft /proc/keys)";
+    let found = guest(bed, script);
+    for expected in [
+        "enforced 1 ",
+        "KEK CA 2011",
+        "KEK 2K CA 2023",
+        "Microsoft Corporation UEFI CA 2011",
+        "Microsoft UEFI CA 2023",
+        "Windows UEFI CA 2023",
+    ] {
+        assert!(found.contains(expected), "{expected}: {found}");
+    }
+}
+
+/// Checks that an upload never writes to the old file, which a crash would leave incomplete, unless that has another name.
+fn replaces_files(bed: &Bed) {
+    let inode = guest(bed, "cd /root; echo old >plain; echo old >linked; ln linked twin; stat -c %i plain");
+    std::fs::write(bed.home().join("new"), "new\n").unwrap();
+    for path in ["v1/root/plain", "v1/root/linked"] {
+        bed.run(&["file", "push", "new", path]);
+    }
+    let found = guest(bed, "cd /root; echo $(cat plain twin) $(ls -A | grep -c upload) $(stat -c %i plain)");
+    assert!(found.strip_prefix("new new 0 ").is_some_and(|new_inode| new_inode != inode), "{found}, before {inode}");
+}
+
 fn serial(bed: &Bed) {
     ready(bed);
     let mut terminal = console::attach_terminal(bed, "v1").unwrap();
@@ -266,6 +296,8 @@ fn screenshot(bed: &Bed) {
     bed.run(&["console", "v1", "--screenshot", "screen.png"]);
     let picture = std::fs::read(bed.home().join("screen.png")).unwrap();
     assert!(picture.starts_with(b"\x89PNG"), "{} bytes", picture.len());
+    let metadata = std::fs::metadata(bed.home().join("screen.png")).unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&metadata) & 0o777, 0o600);
 }
 
 /// Linux resets a virtio device whenever it probes it, as at each boot. With virtio-vga, that can deadlock an emulated VM.
