@@ -225,7 +225,7 @@ fn remedy(ruleset: &Ruleset, table: &str, bridge: &BridgeSpec) -> String {
     let mut commands = Vec::new();
     if ruleset.has_chain(table, "ufw") {
         commands.push(format!("ufw allow in on {name}"));
-        for interface in interfaces {
+        for interface in &interfaces {
             commands.extend(["in", "out"].map(|direction| format!("ufw route allow {direction} on {interface}")));
         }
     } else if table == "inet firewalld" {

@@ -8,6 +8,9 @@ use std::net::IpAddr;
 
 use crate::{BridgeSpec, Forward};
 
+/// The link of [`crate::Relay`]. No network has the number 0.
+pub(crate) const RELAY_INTERFACE: &str = "bsx0";
+
 /// Destination NAT rules, for incoming packets and for those of the host itself.
 pub(crate) fn rules(spec: &BridgeSpec) -> Vec<String> {
     in_order(&spec.forwards).map(rule).collect()

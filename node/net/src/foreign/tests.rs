@@ -58,6 +58,22 @@ fn ufw_drops_dhcp_and_dns_too() {
 }
 
 #[test]
+fn remedies_for_a_bridge_that_spans_the_cluster_include_the_relay() {
+    let spanning = BridgeSpec { span: Some(crate::Span::default()), ..bridge("lab") };
+    for (listing, ending) in [
+        (rules(UFW), "`ufw route allow in on bsx0` and `ufw route allow out on bsx0`"),
+        (rules(DOCKER), "`iptables -I DOCKER-USER -i bsx0 -j ACCEPT` and `iptables -I DOCKER-USER -o bsx0 -j ACCEPT`"),
+        (serde_json::from_str(FIREWALLD).unwrap(), "=lab --add-interface=bsx0` and `firewall-cmd --reload`"),
+        (rules("*filter\n:INPUT DROP [0:0]\n"), "from and to lab and bsx0"),
+    ] {
+        let mut ruleset = Ruleset::default();
+        ruleset.add(&listing);
+        let why = obstacles(&ruleset, &spanning, UPLINKS).unwrap();
+        assert!(why.ends_with(ending), "{why}");
+    }
+}
+
+#[test]
 fn ufw_must_accept_the_tunnel_packets_of_every_member() {
     let [local, second, third] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
     let underlay = Underlay { link: "eth0".into(), local, peers: vec![second, third] };

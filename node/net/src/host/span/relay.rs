@@ -17,14 +17,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::{Ends, Host, delete, failed, flood_to, make, rules};
+use crate::forward::RELAY_INTERFACE as INTERFACE;
 use crate::netlink::marked::{self, MarkedRoute};
 use crate::netlink::{self, Change};
 use crate::state::State;
 use crate::table::{Table, chain, hooked, set};
 use crate::{Error, Forward, HwAddr, IfName, Span, forward, sysctl};
 
-/// No network has the number 0.
-const INTERFACE: &str = "bsx0";
 const VXLAN_ID: u32 = 0x00ff_ffff;
 const TABLE: &str = "basalt__relay";
 /// The members' addresses on the link.
