@@ -188,6 +188,60 @@ async fn a_restored_instance_gets_its_address_back_if_it_is_free() {
 }
 
 #[tokio::test]
+async fn an_interface_that_was_set_aside_gets_its_address_back() {
+    let world = world().await;
+    let client = world.client();
+    let url = "/1.0/instances/web";
+    let address = |name: &str| {
+        let state = world.state();
+        let found = state.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
+        state.addresses.get(&(found.id, "eth0".to_owned())).unwrap().ipv4.unwrap()
+    };
+    let start = async |name: &str| {
+        let started = client.put(&format!("{INSTANCES}/{name}/state"), json!({"action": "start"})).await;
+        let text = warnings(&started);
+        client.done(started).await;
+        client.done(client.put(&format!("{INSTANCES}/{name}/state"), json!({"action": "stop"})).await).await;
+        text
+    };
+    let create_acl = async || client.post(ACLS, json!({"name": "closed"})).await.ok();
+    let delete_acl = async || client.delete(&format!("{ACLS}/closed")).await.ok();
+    create(client, "web", json!({"eth0": interface(&[("security.acls", "closed")])}), &["default"]).await;
+    let saved = address("web");
+    client.done(client.post(&format!("{url}/snapshots"), json!({"name": "s"})).await).await;
+    let stored = store(client, "", json!({"name": "web"})).await;
+    let file = export(client, "web").await;
+
+    client.patch(url, json!({"devices": {"eth0": interface(&[])}})).await.ok();
+    delete_acl().await;
+    client.done(client.put(url, json!({"restore": "s"})).await).await;
+    create_acl().await;
+    start("web").await;
+    assert_eq!(address("web"), saved, "after a snapshot");
+
+    delete(client, "web").await;
+    delete_acl().await;
+    client.done(client.post(&stored, json!({})).await).await;
+    client
+        .done(client.post(INSTANCES, json!({"name": "copy", "source": {"type": "copy", "source": "web"}})).await)
+        .await;
+    create_acl().await;
+    start("copy").await;
+    start("web").await;
+    assert_eq!(address("web"), saved, "after a backup, and although its copy has started first");
+    assert!(!client.get(url).await.ok()["config"].to_string().contains("last_state.ipv4"));
+
+    delete(client, "copy").await;
+    delete(client, "web").await;
+    delete_acl().await;
+    client.done(import(client, &file, "", "web").await).await;
+    create_acl().await;
+    create(client, "other", json!({"eth0": interface(&[("ipv4.address", &saved.to_string())])}), &["default"]).await;
+    assert!(start("web").await.contains("eth0 has a new address"));
+    assert_ne!(address("web"), saved);
+}
+
+#[tokio::test]
 async fn a_series_follows_its_instance() {
     let world = world().await;
     let client = world.client();

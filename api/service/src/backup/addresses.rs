@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use basalt_model::command::{Allocation, NetworkCommand};
-use basalt_model::instance::Instance;
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::keys::instance::former_ipv4;
 use basalt_model::network::port;
 use basalt_model::{Command, InstanceId, StateView};
 
@@ -13,14 +14,22 @@ use crate::call::Call;
 /// Addresses by the name of their interface.
 pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
-/// Returns the addresses of an instance that its configuration does not fix.
-pub(super) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
+/// Returns the addresses of an instance that its configuration does not fix, including those that it waits to get back.
+pub(crate) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
     let ports = port::addressed(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
-    ports.filter_map(|port| Some((port.device, port.address?.ipv4?))).collect()
+    let mut addresses = remembered(&instance.spec);
+    addresses.extend(ports.filter_map(|port| Some((port.device, port.address?.ipv4?))));
+    addresses
+}
+
+/// Returns the addresses that interfaces had before a restore set them aside.
+pub(crate) fn remembered(spec: &Spec) -> Addresses {
+    let address = |device: &String| Some((device.clone(), spec.config.get(&former_ipv4(device))?.parse().ok()?));
+    spec.devices.keys().filter_map(address).collect()
 }
 
 /// Gives a restored instance the `saved` addresses that are free. Returns a warning for each of the others.
-pub(super) async fn reassign(call: &Call, id: InstanceId, saved: &Addresses) -> Vec<String> {
+pub(crate) async fn reassign(call: &Call, id: InstanceId, saved: &Addresses) -> Vec<String> {
     let view = call.latest();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut allocations = Vec::new();

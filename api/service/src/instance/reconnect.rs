@@ -3,11 +3,13 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::disk;
+use basalt_model::keys::instance::former_ipv4;
 use basalt_model::{Command, InstanceId};
 use basalt_types::{Devices, Map};
 
 use super::set_aside::{MARKER, with_type};
 use super::volatile;
+use crate::backup::addresses;
 use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
@@ -24,6 +26,27 @@ pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> 
             && let Err(why) = connect(call, instance.id, name).await
         {
             warnings.push(format!("interface {name} stays disconnected: {why}"));
+        }
+    }
+    warnings.extend(restore_addresses(call, instance.id).await);
+    warnings
+}
+
+/// Gives the interfaces that are connected again their former addresses. Returns a warning for each that is not free.
+async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
+    let view = call.latest();
+    let Some(instance) = view.instances.get(&id) else { return Vec::new() };
+    let mut former = addresses::remembered(&instance.spec);
+    former.retain(|name, _| settings(&instance.spec, name).is_none());
+    if former.is_empty() {
+        return Vec::new();
+    }
+    let warnings = addresses::reassign(call, id, &former).await;
+    // Last, so that the next start completes what a crash has interrupted.
+    if let Some((_, epoch)) = instance.placement.owner() {
+        let set = former.keys().map(|name| (former_ipv4(name), None)).collect();
+        if let Err(error) = call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await {
+            tracing::warn!(instance = %id, %error, "cannot forget the former addresses; trying again at the next start");
         }
     }
     warnings

@@ -69,6 +69,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     } else if keeps_configuration {
         warnings.push("only the disk was restored, as you may not edit the configuration".to_owned());
     }
+    set_aside::remember_addresses(&mut spec, &crate::backup::addresses::assigned(&call.view, instance));
     let command = command(instance, &wanted, &spec);
     stay_stopped(call, instance).await?;
     call.propose(command).await?;

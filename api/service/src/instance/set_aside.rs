@@ -8,6 +8,7 @@ use basalt_model::keys::{disk, instance, nic};
 use basalt_model::{ClusterState, Command, ProjectName, Rejected, StateView, device};
 use basalt_types::{Devices, Map};
 
+use crate::backup::addresses::Addresses;
 use crate::error::Error;
 use crate::spec;
 
@@ -50,6 +51,16 @@ pub(crate) fn devices<'a>(
     for name in names {
         if let Some(properties) = spec.devices.get(name).cloned() {
             device(view, project, spec, name, &properties);
+        }
+    }
+}
+
+/// Records the `saved` addresses of the interfaces that were set aside, which get them back when they are connected. Users
+/// cannot write these keys, and a copy does not inherit them.
+pub(crate) fn remember_addresses(spec: &mut Spec, saved: &Addresses) {
+    for (name, address) in saved {
+        if spec.devices.get(name).is_some_and(|properties| properties.contains_key(MARKER)) {
+            spec.config.insert(instance::former_ipv4(name), address.to_string());
         }
     }
 }

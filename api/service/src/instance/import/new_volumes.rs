@@ -26,6 +26,7 @@ use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
 use crate::call::Call;
 use crate::error::Error;
+use crate::instance::set_aside;
 use crate::operation::Handle;
 use crate::volume::edit;
 use crate::volume::import::record;
@@ -120,7 +121,8 @@ impl NewVolumes {
     /// Returns the records of the instance and its snapshots, which have no volumes of other instances, and warnings.
     pub(crate) fn records(&self, wanted: &ImportOptions) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
         let own: Vec<VolumeId> = self.volumes.iter().map(|new| new.record.id).collect();
-        let (instance, snapshots, mut warnings) = separated(&self.preview, wanted, &self.index, &own)?;
+        let (mut instance, snapshots, mut warnings) = separated(&self.preview, wanted, &self.index, &own)?;
+        set_aside::remember_addresses(&mut instance.spec, &self.addresses);
         warnings.extend_from_slice(&self.warnings);
         Ok((instance, snapshots, warnings))
     }
