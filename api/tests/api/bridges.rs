@@ -5,8 +5,11 @@ use basalt_model::member::Announcement;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::testing::map;
 use basalt_model::{Command, NetworkName, NodeId};
+use http::Method;
 use serde_json::{Value, json};
 
+use crate::access::listen;
+use crate::roles::member_of;
 use crate::world::World;
 
 const LAB: &str = "/1.0/networks/lab";
@@ -147,28 +150,58 @@ async fn a_forward_to_another_member_comes_with_a_warning() {
 }
 
 #[tokio::test]
-async fn a_forward_at_the_port_of_a_proxy_comes_with_a_warning() {
+async fn a_forward_and_a_proxy_never_share_a_port() {
     let world = world().await;
     let client = world.client();
-    let devices = json!({"web": {"type": "proxy", "listen": "tcp:0.0.0.0:80", "connect": "tcp:127.0.0.1:80"}});
-    let body = json!({"name": "c1", "source": {"type": "none"}, "devices": devices});
-    client.done(client.post("/1.0/instances", body).await).await;
+    let proxy = |listen: &str| json!({"web": {"type": "proxy", "listen": listen, "connect": "tcp:127.0.0.1:80"}});
+    let instance =
+        |name: &str, listen: &str| json!({"name": name, "source": {"type": "none"}, "devices": proxy(listen)});
+    client.done(client.post("/1.0/instances", instance("c1", "tcp:0.0.0.0:80")).await).await;
+    client.post("/1.0/profiles", json!({"name": "unused", "devices": proxy("tcp:192.0.2.1:90")})).await.ok();
     let ports = |port: &str| json!([{"protocol": "tcp", "listen_port": port, "target_address": "10.9.0.5"}]);
-    let forward = |listen: &str, port: &str| json!({"listen_address": listen, "ports": ports(port)});
     let forwards = "/1.0/networks/lab/forwards";
-    let warning = "device web of instance c1 also listens at tcp:0.0.0.0:80";
-    for (listen, port, is_reported) in [("192.0.2.1", "81", false), ("192.0.2.2", "80-81", true)] {
-        let made = client.post(forwards, forward(listen, port)).await;
-        assert_eq!((made.code.as_u16(), made.header("warning").contains(warning)), (201, is_reported), "{made:?}");
+    let forward = format!("{forwards}/192.0.2.1");
+    let refused =
+        client.post(forwards, json!({"listen_address": "192.0.2.1", "ports": ports("80-81")})).await.error(409);
+    assert!(refused.contains("device web of instance c1 listens at tcp:0.0.0.0:80"), "{refused}");
+    client.post(forwards, json!({"listen_address": "192.0.2.1", "ports": ports("81")})).await.ok();
+    let refused = client.patch(&forward, json!({"ports": ports("81,90")})).await.error(409);
+    assert!(refused.contains("device web of profile unused"), "{refused}");
+    assert_eq!(client.get(&forward).await.ok()["ports"][0]["listen_port"], "81");
+    // An address that is forwarded as a whole is not one of the member's own.
+    client.post(forwards, json!({"listen_address": "192.0.2.7", "config": {"target_address": "10.9.0.5"}})).await.ok();
+
+    for listen in ["tcp:192.0.2.1:81", "tcp:0.0.0.0:70,81", "tcp:[::]:81", "tcp:192.0.2.7:82"] {
+        for answer in [
+            client.post("/1.0/instances", instance("c2", listen)).await,
+            client.patch("/1.0/instances/c1", json!({"devices": proxy(listen)})).await,
+            client.patch("/1.0/profiles/unused", json!({"devices": proxy(listen)})).await,
+        ] {
+            let refused = answer.error(400);
+            assert!(refused.contains("devices.web.listen") && refused.contains("network forward"), "{refused}");
+        }
     }
-    for (port, is_reported) in [("80", true), ("80,82", false)] {
-        let changed = client.patch(&format!("{forwards}/192.0.2.1"), json!({"ports": ports(port)})).await;
-        assert_eq!(
-            (changed.code.as_u16(), changed.header("warning").contains(warning)),
-            (200, is_reported),
-            "{changed:?}"
-        );
+    for listen in ["tcp:192.0.2.2:81", "tcp:0.0.0.0:82"] {
+        client.patch("/1.0/profiles/unused", json!({"devices": proxy(listen)})).await.ok();
     }
+}
+
+#[tokio::test]
+async fn lines_that_dnsmasq_rejects_are_never_saved() {
+    let world = world().await;
+    let client = world.client();
+    let lines = |text: &str| json!({"raw.dnsmasq": text});
+    let manager = member_of(&world, listen(&world, 0).await, &[(None, "project_manager")]).await;
+    let version = world.state().version;
+    for answer in [
+        client.patch(LAB, json!({"config": lines("nonsense")})).await,
+        client.post("/1.0/networks", json!({"name": "new", "config": lines("nonsense")})).await,
+    ] {
+        assert_eq!(answer.error(400), "config.raw.dnsmasq: bad option at line 1");
+    }
+    manager.send(Method::PATCH, LAB, json!({"config": lines("no-resolv")})).await.error(403);
+    assert_eq!(world.state().version, version, "nothing was proposed, so a crash leaves nothing");
+    client.patch(LAB, json!({"config": lines("no-resolv")})).await.ok();
 }
 
 #[tokio::test]

@@ -114,13 +114,13 @@ pub async fn create(call: Call, name: String, body: wire::Balancer) -> Outcome {
     let location = url(&network, balancer.listen);
     let (source, project) = (path(&network, balancer.listen), network.project.clone());
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen: balancer.listen };
-    let warnings = listen::warnings(&call, &network, &of_balancer(&balancer), &BTreeSet::new());
+    listen::check_proxies(&call, &network, &of_balancer(&balancer), &BTreeSet::new())?;
     let expect = Expect::Absent;
     let put = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network, added.version, Command::Network(removal)).await?;
     call.happened_in("network-load-balancer-created", source, &project);
-    outcome::warned(late.notify(outcome::created(&location)), warnings)
+    late.notify(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, listen: String, body: wire::BalancerPut) -> Outcome {
@@ -152,13 +152,13 @@ pub async fn patch(call: Call, name: String, listen: String, body: wire::Balance
 async fn update(call: &Call, network: NetworkKey, present: &Balancer, balancer: Balancer) -> Outcome {
     call.check_tag(|| tag(present))?;
     let (source, project) = (path(&network, present.listen), network.project.clone());
-    let warnings = listen::warnings(call, &network, &of_balancer(&balancer), &of_balancer(present));
+    listen::check_proxies(call, &network, &of_balancer(&balancer), &of_balancer(present))?;
     let expect = Expect::Present(call.bound_to(present.generation));
     let put = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let updated = call.propose(Command::Network(put)).await?;
     call.happened_in("network-load-balancer-updated", source, &project);
     let late = call.networks_changed([network], updated.version).await?;
-    outcome::warned(late.notify(outcome::done()), warnings)
+    late.notify(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {

@@ -89,6 +89,8 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
         generation: Generation(1),
     };
     listen::check_cluster_ports(&call, &network, forward.listen, &of_forward(&forward)).await?;
+    listen::check_proxies(&call, &network, &of_forward(&forward), &BTreeSet::new())?;
+    call.check_network_follows(&network).await?;
     let location = url(&network, forward.listen);
     let (source, project) = (path(&network, forward.listen), network.project.clone());
     let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
@@ -97,8 +99,7 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network.clone(), added.version, removal).await?;
     call.happened_in("network-forward-created", source, &project);
-    let mut warnings = reach::warnings(&call, &network, &forward, None).await;
-    warnings.extend(listen::warnings(&call, &network, &of_forward(&forward), &BTreeSet::new()));
+    let warnings = reach::warnings(&call, &network, &forward, None).await;
     outcome::warned(late.notify(outcome::created(&location)), warnings)
 }
 
@@ -127,19 +128,21 @@ pub async fn patch(call: Call, name: String, listen: String, body: wire::Forward
 async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Forward) -> Outcome {
     call.check_tag(|| tag(present))?;
     listen::check_cluster_ports(call, &network, forward.listen, &of_forward(&forward)).await?;
+    listen::check_proxies(call, &network, &of_forward(&forward), &of_forward(present))?;
+    call.check_network_follows(&network).await?;
     let (source, project) = (path(&network, present.listen), network.project.clone());
     let expect = Expect::Present(call.bound_to(present.generation));
     let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
     let updated = call.propose(Command::Network(put)).await?;
     call.happened_in("network-forward-updated", source, &project);
     let late = call.networks_changed([network.clone()], updated.version).await?;
-    let mut warnings = reach::warnings(call, &network, &forward, Some(present)).await;
-    warnings.extend(listen::warnings(call, &network, &of_forward(&forward), &of_forward(present)));
+    let warnings = reach::warnings(call, &network, &forward, Some(present)).await;
     outcome::warned(late.notify(outcome::done()), warnings)
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let (network, Forward { listen, .. }) = find(&call, &name, &listen)?;
+    call.check_network_follows(&network).await?;
     let (source, project) = (path(&network, listen), network.project.clone());
     let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;

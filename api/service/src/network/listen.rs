@@ -59,15 +59,21 @@ async fn has_address(host: String, address: IpAddr) -> bool {
     }
 }
 
-/// Returns a warning for each proxy that listens where the network does `now`, but did not `before`.
-pub(crate) fn warnings(
+/// Checks that no proxy listens where the network does `now`, but did not `before`.
+///
+/// # Errors
+/// Names the proxy.
+pub(crate) fn check_proxies(
     call: &Call,
     network: &NetworkKey,
     now: &BTreeSet<Range>,
     before: &BTreeSet<Range>,
-) -> Vec<String> {
+) -> Result<(), Error> {
     let taken = now.difference(before).copied().collect();
-    taken_port::losers(&call.view, network, &taken, |project| call.who.sees(project))
+    match taken_port::displaced_proxy(&call.view, network, &taken, |project| call.who.sees(project)) {
+        Some(proxy) => Err(Error::Conflict(format!("{proxy}: choose another port or address for one of them"))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the config without unset keys.

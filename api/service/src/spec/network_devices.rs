@@ -6,7 +6,7 @@ use basalt_model::network::cluster_ports;
 use basalt_model::{ClusterState, NetworkKey, NetworkName};
 use basalt_types::{Devices, Map};
 
-use super::taken_port::{is_wildcard, ranges};
+use super::taken_port::{self, is_wildcard, ranges};
 use crate::error::Error;
 
 /// Checks the devices that a user has just written. Saved configurations come back without this check.
@@ -20,7 +20,7 @@ pub(super) fn check(state: &ClusterState, given: &Devices, present: &Devices) ->
         let refusal = match parse(properties) {
             Some(Device::Proxy(now)) => match before {
                 Some(Device::Proxy(before)) if before.listen == now.listen && before.bind == now.bind => None,
-                Some(_) | None => cluster_port(state, &now),
+                Some(_) | None => cluster_port(state, &now).or_else(|| forwarded_port(state, &now, given, present)),
             },
             Some(Device::Nic(now)) => {
                 let known =
@@ -49,6 +49,17 @@ fn cluster_port(state: &ClusterState, device: &Proxy) -> Option<(&'static str, S
         })
     })?;
     Some((proxy::LISTEN.name(), format!("{used}: choose another port")))
+}
+
+/// Returns the refusal of a proxy whose port leads elsewhere.
+fn forwarded_port(
+    state: &ClusterState,
+    device: &Proxy,
+    given: &Devices,
+    present: &Devices,
+) -> Option<(&'static str, String)> {
+    let conflict = taken_port::conflict(state, device, given, present)?;
+    Some((proxy::LISTEN.name(), format!("{conflict}: choose another port or address")))
 }
 
 /// Returns the refusal of a fixed address on an unmanaged bridge. Only a filter or a proxy with NAT can use one there.

@@ -1,83 +1,107 @@
-//! Proxies at ports that a network forward or a proxy with `nat=true` takes: they get nothing that is sent there.
+//! Keeps proxies apart from forwards, load balancers and proxies with `nat=true`. These take their packets in the firewall,
+//! so another proxy on the same port would get nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use basalt_model::device::{self, Device, Endpoint, Ports, Proxy, Side};
-use basalt_model::keys::proxy::{NAT, TYPE};
-use basalt_model::network::NetworkKind;
+use basalt_model::keys::proxy::TYPE;
 use basalt_model::network::balance::{Balancer, Forward, Transport};
+use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{ClusterState, NetworkKey, ProjectName};
 use basalt_types::{Devices, Map};
 
 /// First and last port of an address.
 pub type Range = (Transport, IpAddr, u16, u16);
 
-/// Returns a warning for each proxy in `given` with such a port, unless the device is already `present`.
-pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec<String> {
-    let new = super::changed(given, present).filter_map(|(name, properties)| match device::parse(properties) {
-        // With nat=true, the member refuses such a port.
-        Ok(Device::Proxy(proxy)) if !proxy.nat && proxy.bind == Side::Member => Some((name, ranges(&proxy.listen))),
-        Ok(_) | Err(_) => None,
-    });
-    let new: Vec<(&String, Vec<Range>)> = new.filter(|(_, listen)| !listen.is_empty()).collect();
-    if new.is_empty() {
-        return Vec::new();
+/// Says which port of a proxy is taken, if any is. The proxy is one of the devices `given` in place of those `present`.
+pub(super) fn conflict(state: &ClusterState, proxy: &Proxy, given: &Devices, present: &Devices) -> Option<String> {
+    if proxy.bind != Side::Member {
+        return None;
     }
-    let replaced: Vec<Range> = super::changed(present, given).flat_map(|(_, device)| translated(device)).collect();
-    let mut passed_on = passed_on_by(state);
-    passed_on.retain(|range| !replaced.contains(range));
-    let is_taken = |one: &Range| passed_on.iter().any(|other| one.1 == other.1 && overlap(one, other));
-    let reported = new.into_iter().filter_map(|(name, listen)| {
-        let at = shown(listen.into_iter().find(is_taken)?);
-        Some(format!("device {name}: {at} is taken by a network forward or a proxy with nat=true"))
-    });
-    reported.collect()
+    let listen = ranges(&proxy.listen);
+    for network in state.networks.values() {
+        let forwarded = network.forwards.values().flat_map(of_forward);
+        for taken in forwarded.chain(network.balancers.values().flat_map(of_balancer)) {
+            if let Some(own) = listen.iter().find(|own| displaces(network, &taken, own)) {
+                return Some(format!("{} is taken by a network forward or load balancer", shown(*own)));
+            }
+        }
+    }
+    let replaced: Vec<Proxy> = super::changed(present, given).filter_map(|(_, device)| on_member(device)).collect();
+    // A member refuses the second of two proxies of the same mode when it starts, so instances can take turns on a port.
+    let others = all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced.contains(&other.proxy));
+    for taken in others.flat_map(|other| ranges(&other.proxy.listen)) {
+        if let Some(own) = listen.iter().find(|own| own.1 == taken.1 && overlap(own, &taken)) {
+            return Some(format!("{} is taken by another proxy", shown(*own)));
+        }
+    }
+    None
 }
 
-/// Returns a warning for each proxy on a member that listens on any of the ports that `network` has just `taken`.
-/// `sees` indicates whether the caller may see the instances in a project.
-pub fn losers(
+/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `present`. Only saved
+/// configurations get this far: they come back even so.
+pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec<String> {
+    let warning = |(name, properties): (&String, &Map)| {
+        let why = conflict(state, &on_member(properties)?, given, present)?;
+        Some(format!("device {name}: {why}"))
+    };
+    super::changed(given, present).filter_map(warning).collect()
+}
+
+/// Names the first proxy that listens on a port that `network` is about to take. `sees` indicates whether the caller may see
+/// the objects of a project.
+pub fn displaced_proxy(
     state: &ClusterState,
     network: &NetworkKey,
     taken: &BTreeSet<Range>,
     sees: impl Fn(&ProjectName) -> bool,
-) -> Vec<String> {
-    if taken.is_empty() {
-        return Vec::new();
+) -> Option<String> {
+    let network = state.networks.get(network)?;
+    all_proxies(state).find_map(|found| {
+        let is_displaced = |own: &Range| taken.iter().any(|range| displaces(network, range, own));
+        let own = ranges(&found.proxy.listen).into_iter().find(is_displaced)?;
+        let who = if sees(found.project) { found.description } else { "a proxy of another project".to_owned() };
+        Some(format!("{who} listens at {}", shown(own)))
+    })
+}
+
+/// Whether a network that listens at `taken` gets packets that are meant for a proxy at `own`.
+fn displaces(network: &Network, taken: &Range, own: &Range) -> bool {
+    // No member has the addresses of a logical network. One that is forwarded as a whole belongs to its target.
+    let may_be_shared = network.kind == NetworkKind::Bridge && (taken.2, taken.3) != (0, u16::MAX);
+    overlap(own, taken) && (own.1 == taken.1 || may_be_shared && is_wildcard(own.1, taken.1))
+}
+
+/// A proxy of an instance or a profile that listens on a member.
+struct ConfiguredProxy<'a> {
+    proxy: Proxy,
+    project: &'a ProjectName,
+    /// Such as `device web of instance c1`.
+    description: String,
+}
+
+/// Includes unused profiles, as adding a profile to an instance is not checked.
+fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>> {
+    let instances =
+        state.instances.values().map(|one| ("instance", one.name.as_str(), &one.project, &one.spec.devices));
+    let profiles = state.profiles.values().map(|one| ("profile", one.name.as_str(), &one.project, &one.devices));
+    instances.chain(profiles).flat_map(|(kind, owner, project, devices)| {
+        devices.iter().filter_map(move |(name, properties)| {
+            let proxy = on_member(properties)?;
+            Some(ConfiguredProxy { proxy, project, description: format!("device {name} of {kind} {owner}") })
+        })
+    })
+}
+
+/// Returns the device if it is a proxy that listens on a member.
+fn on_member(properties: &Map) -> Option<Proxy> {
+    // First, as parsing the devices of all instances would take long.
+    if TYPE.text(properties) != Some("proxy") {
+        return None;
     }
-    // Networks of other types listen at addresses that no member has.
-    let is_of_member = state.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Bridge);
-    let mut reported = Vec::new();
-    for instance in state.instances.values() {
-        for (name, properties) in state.expanded_devices(&instance.project, &instance.spec) {
-            // First, as parsing the devices of all instances would take long.
-            if TYPE.text(&properties) != Some("proxy") {
-                continue;
-            }
-            let Ok(Device::Proxy(Proxy { listen, bind: Side::Member, .. })) = device::parse(&properties) else {
-                continue;
-            };
-            let lost = |own: &Range| {
-                let is_lost = |other: &&Range| {
-                    overlap(own, other) && (own.1 == other.1 || is_of_member && is_wildcard(own.1, other.1))
-                };
-                taken.iter().find(is_lost).map(|other| other.1)
-            };
-            let found = ranges(&listen).into_iter().find_map(|own| Some((own, lost(&own)?)));
-            let Some((own, ip)) = found else { continue };
-            let who = if sees(&instance.project) {
-                format!("device {name} of instance {}", instance.name)
-            } else {
-                "a proxy of another project".to_owned()
-            };
-            let at = shown(own);
-            reported.push(format!(
-                "{who} also listens at {at}, and may not receive traffic sent to {ip}: use another port for one of them"
-            ));
-        }
-    }
-    reported
+    let Ok(Device::Proxy(proxy)) = device::parse(properties) else { return None };
+    (proxy.bind == Side::Member).then_some(proxy)
 }
 
 /// Returns what the forward of a network listens at.
@@ -91,29 +115,6 @@ pub fn of_forward(forward: &Forward) -> BTreeSet<Range> {
 pub fn of_balancer(balancer: &Balancer) -> BTreeSet<Range> {
     let ports = balancer.mapped().into_iter();
     ports.map(|(transport, port, _)| (transport, balancer.listen, port, port)).collect()
-}
-
-fn passed_on_by(state: &ClusterState) -> Vec<Range> {
-    let bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
-    let mut all: Vec<Range> = bridges.flat_map(|network| network.forwards.values()).flat_map(of_forward).collect();
-    all.extend(state.instances.values().flat_map(|instance| instance.spec.devices.values()).flat_map(translated));
-    for profile in state.profiles.values() {
-        let ranges: Vec<Range> = profile.devices.values().flat_map(translated).collect();
-        if !ranges.is_empty() && state.profile_users(&profile.project, &profile.name).next().is_some() {
-            all.extend(ranges);
-        }
-    }
-    all
-}
-
-/// Returns the ports of a proxy with `nat=true`; none for any other device.
-fn translated(properties: &Map) -> Vec<Range> {
-    // First, as parsing the devices of all instances would take long.
-    if !NAT.of(properties) {
-        return Vec::new();
-    }
-    let Ok(Device::Proxy(proxy)) = device::parse(properties) else { return Vec::new() };
-    ranges(&proxy.listen)
 }
 
 pub(super) fn ranges(listen: &Endpoint) -> Vec<Range> {
@@ -142,7 +143,6 @@ fn shown((transport, ip, first, last): Range) -> String {
 #[cfg(test)]
 mod tests {
     use basalt_model::NetworkName;
-    use basalt_model::network::Network;
     use basalt_model::testing::{self, map};
 
     use super::*;
@@ -185,17 +185,16 @@ mod tests {
             other.spec.devices = proxy(listen, nat);
             state.instances.insert(other.id, other);
             let taken = BTreeSet::from([(Transport::Tcp, "192.0.2.1".parse().unwrap(), 80, 80)]);
-            losers(&state, network, &taken, |_| sees).concat()
+            displaced_proxy(&state, network, &taken, |_| sees).unwrap_or_default()
         };
         for (listen, nat) in [("tcp:192.0.2.1:443,70-90", "false"), ("tcp:192.0.2.1:80", "true")] {
             for network in [&bridge, &logical] {
                 let found = reported(listen, nat, network, true);
-                assert!(found.starts_with("device web of instance c1 also listens at tcp:192.0.2.1:"), "{found}");
+                assert!(found.starts_with("device web of instance c1 listens at tcp:192.0.2.1:"), "{found}");
             }
         }
         let found = reported("tcp:0.0.0.0:80", "false", &bridge, false);
-        let expected = "a proxy of another project also listens at tcp:0.0.0.0:80, and may not receive traffic sent to";
-        assert!(found.starts_with(&format!("{expected} 192.0.2.1: ")), "{found}");
+        assert_eq!(found, "a proxy of another project listens at tcp:0.0.0.0:80");
         assert_eq!(reported("tcp:0.0.0.0:80", "false", &logical, true), "", "no member has that address");
         for listen in ["tcp:192.0.2.1:81", "tcp:192.0.2.2:80"] {
             assert_eq!(reported(listen, "false", &bridge, true), "", "{listen}");
