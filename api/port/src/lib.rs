@@ -34,6 +34,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use basalt_model::ca_rotation::Authority;
 use basalt_model::instance::ScreenProtocol;
+use basalt_model::network::Network;
 use basalt_model::{Fingerprint, InstanceId, Mac, MemberName, NetworkKey, NetworkName, NodeId, Timestamp, Version};
 use basalt_types::acl::LogEntry;
 
@@ -261,6 +262,9 @@ pub trait Telemetry: Send + Sync {
     }
     /// Returns the DHCP leases that this member has given out for a network: MAC, address, host name.
     async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)>;
+    /// Has this member's dnsmasq check the `raw.dnsmasq` of a network that is not saved yet. [`PortError::Invalid`] has
+    /// its reason for rejecting the lines.
+    async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError>;
     /// Returns the packets on this member that matched logged rules of an access control list, oldest first. `list` is
     /// the number of the access control list.
     async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError>;

@@ -204,6 +204,12 @@ impl Telemetry for FakeTelemetry {
         vec![(Mac([0, 0x16, 0x3e, 0, 0, 9]), "10.99.0.9".parse().unwrap(), "c9".into())]
     }
 
+    /// The line `nonsense` is rejected.
+    async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError> {
+        let is_rejected = network.config.values().any(|lines| lines == "nonsense");
+        if is_rejected { Err(PortError::Invalid("bad option at line 1".into())) } else { Ok(()) }
+    }
+
     async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError> {
         let entry = |time: &str| LogEntry { time: time.into(), proto: format!("list {list}"), ..LogEntry::default() };
         Ok(vec![entry("2026-01-02T03:04:05.678Z"), entry("2026-01-02T03:04:06.789Z")])
@@ -211,6 +217,10 @@ impl Telemetry for FakeTelemetry {
 
     /// Networks called `foreign0` cannot be set up.
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
+        // The question whether the member follows changes at all.
+        if version == Version::default() {
+            return Ok(BTreeMap::new());
+        }
         self.2.lock().unwrap().push((part, version));
         if part == HostPart::Northbound && self.3.load(Ordering::SeqCst) {
             return Err(PortError::Unavailable("no database".into()));

@@ -304,7 +304,7 @@ fn acls_and_forwards_apply_on_a_bridge_of_one_member() {
     let dnsmasq = |lines: &str| json!({"config": {"raw.dnsmasq": lines}});
     lab.run("PATCH", "/1.0/networks/lab", &dnsmasq("no-resolv"));
     let (status, error) = lab.refused("PATCH", "/1.0/networks/lab", &dnsmasq("nonsense"));
-    assert!(status == 400 && error.contains("bad option at line 1"), "{status} {error}");
+    assert!(status == 400 && error.contains("config.raw.dnsmasq: dnsmasq: bad option at line 1"), "{status} {error}");
     assert_eq!(node.api().get("/1.0/networks/lab").unwrap()["config"]["raw.dnsmasq"], "no-resolv");
 
     // Features of OVN networks are refused, and deleting the network removes its rules.

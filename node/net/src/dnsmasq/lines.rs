@@ -23,7 +23,7 @@ const AGAIN: Duration = Duration::from_secs(600);
 
 /// Takes the lines in the specification, if dnsmasq accepts them.
 pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
-    let given = spec.dnsmasq.trim_start_matches('\u{feff}');
+    let given = given_lines(spec);
     if given.is_empty() {
         state.forget(BLAMED)?;
         return state.forget(TAKEN);
@@ -37,15 +37,34 @@ pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: 
         }
         state.forget(BLAMED)?;
     }
-    state.write(GIVEN, given)?;
-    write_tags(state, spec)?;
-    let args = argv::args(spec, &files(state, Some(GIVEN)), "root");
-    if let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await {
-        // dnsmasq names the line, and then our file.
-        let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
-        return Err(not_applied(spec, &why.unwrap_or_else(|| error.to_string())));
+    if let Some(why) = rejection(runner, state, spec).await? {
+        return Err(not_applied(spec, &why));
     }
     state.write(TAKEN, given)
+}
+
+fn given_lines(spec: &BridgeSpec) -> &str {
+    spec.dnsmasq.trim_start_matches('\u{feff}')
+}
+
+/// Returns why dnsmasq rejects the lines in the specification; `None` if it accepts them.
+pub(crate) async fn rejection(
+    runner: &dyn CommandRunner,
+    state: &State,
+    spec: &BridgeSpec,
+) -> Result<Option<String>, Error> {
+    let candidate = spec.clone();
+    let write_files = move |state: &State| {
+        state.create()?;
+        state.write(GIVEN, given_lines(&candidate))?;
+        write_tags(state, &candidate)
+    };
+    state.in_background(write_files).await?;
+    let args = argv::args(spec, &files(state, Some(GIVEN)), "root");
+    let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await else { return Ok(None) };
+    // dnsmasq names the line, and then our file.
+    let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
+    Ok(Some(why.unwrap_or_else(|| error.to_string())))
 }
 
 /// Records that dnsmasq started only without these lines.

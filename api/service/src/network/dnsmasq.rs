@@ -1,0 +1,32 @@
+//! Checks `raw.dnsmasq` before it is saved.
+
+use basalt_model::access::Need;
+use basalt_model::keys::bridge::RAW_DNSMASQ;
+use basalt_model::network::Network;
+use basalt_port::PortError;
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Has this member's dnsmasq read the lines of a network that is about to be saved.
+///
+/// # Errors
+/// The caller is not an administrator, or dnsmasq rejects a line.
+pub(super) async fn check(call: &Call, network: &Network) -> Result<(), Error> {
+    if network.text(RAW_DNSMASQ.name()).is_none() {
+        return Ok(());
+    }
+    // Even the check runs the programs that such lines name.
+    if !call.who.rights.on_server(Need::Cluster) {
+        return Err(Error::Forbidden(format!(
+            "{RAW_DNSMASQ} gives access to the host: ask an administrator to set it"
+        )));
+    }
+    call.ports.telemetry.check_dnsmasq(network).await.map_err(|error| {
+        if let PortError::Invalid(why) = error {
+            Error::invalid(format!("config.{RAW_DNSMASQ}"), why)
+        } else {
+            error.into()
+        }
+    })
+}
