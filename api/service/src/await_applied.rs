@@ -41,6 +41,9 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// writes to the root disk. With a revert, this stays below the 60 s after which released clients give up.
 const GUEST_LIMIT: Duration = Duration::from_secs(45);
 
+/// Time that a change of a network waits for members to say whether they can apply changes at all.
+const READINESS_LIMIT: Duration = Duration::from_secs(2);
+
 /// How often a response looks whether another member leads.
 const CHECK: Duration = Duration::from_millis(200);
 
@@ -62,6 +65,32 @@ impl Late {
 }
 
 impl Call {
+    /// Checks, before a change of bridges or of their rules is saved, that no member would leave it without effect. A member
+    /// that does not answer applies the change when it is back.
+    ///
+    /// # Errors
+    /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
+    pub(crate) async fn check_members_follow(&self, is_concerned: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+        let members = self.view.members.values().filter(|member| is_concerned(member.id) && self.can_ask(member));
+        let members: Vec<&Member> = members.filter(|member| self.view.online(member.id)).collect();
+        // Every member has the first version, so it answers at once.
+        let questions = members.iter().map(|member| self.follows(member.id, HostPart::Networks, Version::default()));
+        let answers = join_all(questions.map(|answer| timeout(READINESS_LIMIT, answer))).await;
+        for (member, answer) in members.into_iter().zip(answers) {
+            if let Ok(Some(Err(why))) = answer {
+                let name = &member.name;
+                return Err(Error::Refused(format!("nothing was changed, as member {name} cannot apply it: {why}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The same for a change of a network or of its forwards. OVN applies those of its networks without the members.
+    pub(crate) async fn check_network_follows(&self, network: &NetworkKey) -> Result<(), Error> {
+        let is_on_hosts = self.view.networks.get(network).is_some_and(|network| network.kind != NetworkKind::Ovn);
+        self.check_members_follow(|_| is_on_hosts).await
+    }
+
     /// Waits until every member has applied `version`, which created `network` or added to it. Proposes `removal` if
     /// one of them cannot set up the network.
     ///

@@ -138,7 +138,10 @@ pub(super) fn start(agent: &Arc<Agent>) {
     });
     agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(agent.for_migration()));
     if agent.ctx.host_network {
-        agent.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
+        let serving = Arc::clone(agent);
+        agent.ctx.supervisor.spawn("name servers of projects", OnExit::Log, async move {
+            serving.ctx.networks.serve_admitted(&serving.ctx).await;
+        });
         repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
             if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
                 agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
@@ -156,11 +159,15 @@ pub(super) fn start(agent: &Arc<Agent>) {
 }
 
 /// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have neither NAT nor filters.
-async fn watch_firewall(agent: Arc<Agent>) {
+pub(super) async fn watch_firewall(agent: Arc<Agent>) {
     let watched = async {
         let mut changes = TableChanges::watch()?;
+        agent.ctx.networks.upkeep.set_firewall_watched(true);
         loop {
+            // Also at the start, for a reload while no agent was running.
+            agent.ctx.networks.restore_tables().await;
             changes.next().await?;
+            agent.ctx.networks.upkeep.note_firewall_change();
             agent.background.networks.notify_one();
         }
     };
@@ -169,6 +176,7 @@ async fn watch_firewall(agent: Arc<Agent>) {
         ended = watched => ended,
     };
     if let Err(error) = ended {
+        agent.ctx.networks.upkeep.set_firewall_watched(false);
         tracing::warn!(%error, "cannot watch the firewall; changed tables are restored only by the next regular pass");
     }
 }

@@ -162,6 +162,10 @@ impl Agent {
             let watching = async move { overlay.watch(wakes, shutdown).await };
             self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
         }
+        if self.ctx.host_network {
+            let watching = background::watch_firewall(Arc::clone(&self));
+            self.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watching);
+        }
         basalt_migration::pause::thaw_containers(&self.migration).await;
         let Some(mut view) = self.catch_up().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;
@@ -256,10 +260,32 @@ impl Agent {
         self.guests.follow(version).await;
     }
 
+    /// Checks that this host follows changes of networks.
+    ///
+    /// # Errors
+    /// It runs guests that the cluster does not know.
+    pub async fn check_follows_networks(&self) -> Result<(), String> {
+        let unknown_guests = &self.ctx.networks.unknown_guests;
+        // Before the first pass, guests can seem unknown only because the local state is not up to date.
+        if !unknown_guests.suspend_passes() {
+            return Ok(());
+        }
+        unknown_guests.check(&self.ctx).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.
+    ///
+    /// # Errors
+    /// The check cannot be prepared.
+    pub async fn check_dnsmasq(&self, network: &Network) -> Result<Option<String>, String> {
+        if self.ctx.host_network { self.ctx.networks.check_dnsmasq(&self.ctx, network).await } else { Ok(None) }
+    }
+
     async fn networks_pass(&self, view: &StateView) {
         let mut errors = BTreeMap::new();
         if self.ctx.host_network {
-            if self.ctx.networks.unknown_guests.check(&self.ctx).await.is_err() {
+            if !self.ctx.networks.unknown_guests.allow_pass(&self.ctx).await {
+                self.ctx.networks.restore_tables().await;
                 // A recovery creates the networks of these guests first, and must not wait for them.
                 self.ctx.networks.applied.networks_passed(view.version, errors);
                 tokio::time::sleep(network::unknown_guests::CHECK_INTERVAL).await;

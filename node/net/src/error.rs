@@ -57,9 +57,9 @@ pub enum Error {
         /// How it failed.
         source: ExecError,
     },
-    /// The rules for the guests of restricted projects could not be loaded or listed.
+    /// Rules that belong to no single bridge could not be loaded or listed.
     #[error("cannot load the firewall rules; check that nftables is installed, and that the kernel supports it")]
-    Confinement {
+    Firewall {
         /// How nft failed.
         source: ExecError,
     },

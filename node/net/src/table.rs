@@ -10,7 +10,8 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation};
 
 use crate::{Error, IfName, error::command, state::State};
 
-const TEXT: &str = "firewall.nft";
+/// The script that replaces a table. [`crate::Host::restore_tables`] loads every file of this name.
+pub(crate) const TEXT: &str = "firewall.nft";
 const LISTED: &str = "firewall.listed";
 /// A table that each of our transactions creates and deletes, to tell them from those of other programs.
 pub(crate) const MARKER: &str = "basaltd";

@@ -13,6 +13,7 @@ use basalt_agent::{Agent, Networks, Samples};
 use basalt_controller::health::Heartbeats;
 use basalt_controller::network::Written;
 use basalt_controller::traffic::TrafficSums;
+use basalt_model::network::Network;
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{InstanceId, Mac, NetworkKey, NetworkName, NodeId, Version};
 use basalt_ovn::acl_log;
@@ -95,6 +96,13 @@ impl Telemetry for NodeTelemetry {
         self.networks.leases(network).await
     }
 
+    async fn check_dnsmasq(&self, network: &Network) -> Result<(), PortError> {
+        // A member that is being initialised checks the lines when it applies them.
+        let Some(agent) = self.agent.get() else { return Ok(()) };
+        let rejection = agent.check_dnsmasq(network).await;
+        rejection.map_err(PortError::Internal)?.map_or(Ok(()), |why| Err(PortError::Invalid(why)))
+    }
+
     async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError> {
         let file = self.ovn_log.clone();
         let read = tokio::task::spawn_blocking(move || {
@@ -121,6 +129,9 @@ impl Telemetry for NodeTelemetry {
         match part {
             HostPart::Networks => {
                 let errors = applied.networks(version).await.into_iter();
+                if let Some(agent) = self.agent.get() {
+                    agent.check_follows_networks().await.map_err(PortError::Unavailable)?;
+                }
                 Ok(errors.map(|(network, why)| (NetworkKey::in_default(network), why)).collect())
             }
             HostPart::Zones => {

@@ -46,6 +46,7 @@ fn tenants_are_confined_on_bridges() {
     first.kill();
     expect_all(&matrix);
     resolves_only_its_project(&spanning);
+    keeps_filters_without_a_quorum(&bed, &site, &spanning);
     first.start().unwrap();
     first.wait_ready().unwrap();
     bed.wait_online(2).unwrap();
@@ -56,6 +57,24 @@ fn tenants_are_confined_on_bridges() {
 
     run(&bed, "project set s restricted=false");
     expect_all(&[tcp("no longer restricted", &spanning.neighbour, site.router.addresses[0], Expected::Passes)]);
+}
+
+/// The only voter is down, so the second member cannot build its rules from the state.
+fn keeps_filters_without_a_quorum(bed: &Testbed, site: &Site, guests: &Guests) {
+    let second = &bed.nodes[1];
+    let router = site.router.addresses[0];
+    let cases = [
+        tcp("the internet", &guests.distant, INTERNET[0], Expected::Passes),
+        tcp("the management network", &guests.distant, router, Expected::Refused),
+        tcp("another tenant", &guests.distant, guests.sibling.addresses[0], Expected::Refused),
+        tcp("control", &guests.tenant, guests.sibling.addresses[0], Expected::Passes),
+        tcp("control", &guests.provider, router, Expected::Passes),
+    ];
+    second.kill();
+    shell(&site.members[1].endpoint, "nft flush ruleset");
+    second.start().unwrap();
+    soon("the rules are back", || shell(&site.members[1].endpoint, "nft list tables").contains("basalt_vx"));
+    expect_all(&cases);
 }
 
 fn resolves_only_its_project(guests: &Guests) {
@@ -176,7 +195,10 @@ fn uses_only_its_address_on_a_lan(bed: &Testbed, site: &Site) {
 fn does_not_start_unconfined(bed: &Testbed) {
     let first = &bed.nodes[0];
     let inside = |script: &str| assert!(first.inside(Path::new("sh")).args(["-c", script]).status().unwrap().success());
+    run(bed, &format!("launch busybox early --project t --target {}", first.name));
     inside("mount --bind /bin/false /usr/sbin/nft");
+    // Elements are added without nft, but not removed.
+    run(bed, "delete early --force --project t");
     run(bed, &format!("create busybox late --project t --target {}", first.name));
     let started = first.basalt(&["start", "late", "--project", "t"]);
     inside("umount --lazy /usr/sbin/nft");

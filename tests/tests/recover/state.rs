@@ -134,10 +134,13 @@ fn a_backup_is_older_than_the_pools() {
     api.act("young", "start", false).unwrap();
 }
 
-/// Returns the firewall's rules, without counters.
+/// Returns the firewall's rules, without counters. The lines are sorted, as the order of tables is that of their loading.
 fn ruleset(node: &Node) -> String {
     let listed = node.inside(Path::new("nft")).args(["--stateless", "list", "ruleset"]).output().unwrap();
-    String::from_utf8(listed.stdout).unwrap()
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let mut lines: Vec<&str> = listed.lines().collect();
+    lines.sort_unstable();
+    lines.join("\n")
 }
 
 #[test]
@@ -156,6 +159,11 @@ fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
         curl.arg(format!("{}/1.0/profiles", node.url())).output().unwrap().status.success()
     };
     assert!(is_trusted());
+    run("network acl create office").unwrap();
+    run("project create t -c restricted=true -c features.profiles=false -c features.images=false").unwrap();
+    run("auth group create admins --role admin").unwrap();
+    run("auth identity-provider-group create staff --group admins").unwrap();
+    run("config set core.metrics_authentication=false").unwrap();
     let file = bed.dir().join("backup");
     basaltd(node, &["--save-state", file.to_str().unwrap()]).unwrap();
 
@@ -168,8 +176,12 @@ fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
     let mut search = node.inside(Path::new("find"));
     search.arg(node.dir.join("lxc")).args(["-name", "config", "-printf", "%m"]);
     assert_eq!(search.output().unwrap().stdout, b"600", "the container's configuration has its environment");
+    run(&format!("launch {image} tenant --project t --device eth0,security.acls=office")).unwrap();
+    recorded(node, 2, &["office"]);
+    let saved_rules = || std::fs::read_to_string(node.dir.join("networks/.tenants/firewall.nft"));
+    wait::until_true("the tenant's name server is saved", TIMEOUT, || Ok(saved_rules()?.contains(" : 61000"))).unwrap();
     let before = ruleset(node);
-    assert!(before.contains(mac), "{before}");
+    assert!([mac, "basalt__acl_", "basalt__tenants"].iter().all(|part| before.contains(part)), "{before}");
 
     node.kill();
     for name in ["raft", "identity"] {
@@ -181,13 +193,37 @@ fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
     wait::until_true("the image is set aside", TIMEOUT, is_kept).unwrap();
     add_profile(node, "later");
     assert_eq!(ruleset(node), before);
+    // The answer waits for the member's first pass over the networks. A recovery may need new ones.
+    run("network create lab").unwrap();
+    let edits = [
+        "network acl rule add office ingress action=drop",
+        "network set basaltbr0 ipv4.nat=false",
+        "network forward create basaltbr0 192.0.2.9",
+    ];
+    for edit in edits {
+        let why = format!("{:#}", run(edit).unwrap_err());
+        assert!(why.contains("nothing was changed") && why.contains("basalt recover"), "{why}");
+    }
+    assert_eq!(node.api().get("/1.0/network-acls/office").unwrap()["ingress"], json!([]));
+    assert!(node.inside(Path::new("nft")).args(["flush", "ruleset"]).status().unwrap().success());
+    let is_restored = wait::until_true("the rules are back", TIMEOUT, || Ok(ruleset(node) == before));
+    assert!(is_restored.is_ok(), "{}\ninstead of\n{before}", ruleset(node));
     assert!(!is_trusted());
     let confirmation = advice.lines().find_map(|line| line.strip_prefix("  basalt ")?.strip_suffix("  # \"ci\""));
     run(confirmation.unwrap()).unwrap();
     assert!(is_trusted());
+    assert_eq!(node.api().get("/1.0").unwrap()["config"].get("core.metrics_authentication"), None);
+    let mappings = || node.api().get("/1.0/auth/identity-provider-groups?recursion=1").unwrap();
+    assert_eq!(mappings(), json!([]));
+    let mapping = advice.lines().find(|line| line.contains("identity-provider-group")).unwrap();
+    run(&mapping.trim_prefix("  basalt ").replace('\'', "")).unwrap();
+    assert_eq!(mappings(), json!([{"name": "staff", "groups": ["admins"]}]));
 
     run("recover --yes").unwrap();
     assert!(ruleset(node).contains(mac));
+    for edit in edits {
+        run(edit).unwrap();
+    }
     run("config device unset web eth0 security.mac_filtering").unwrap();
     wait::until_true("the filters follow the state again", TIMEOUT, || Ok(!ruleset(node).contains(mac))).unwrap();
 }

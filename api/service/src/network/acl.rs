@@ -149,6 +149,8 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 async fn update(call: &Call, present: &Acl, acl: Acl) -> Outcome {
     call.check_tag(|| tag(present))?;
     spec::plain_text("config", &acl.config)?;
+    // Only the default project has bridges. Guests that the cluster does not know may use any of its lists.
+    call.check_members_follow(|_| present.project.is_default()).await?;
     let expect = Expect::Present(call.bound_to(present.generation));
     let updated = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect })).await?;
     call.happened_in("network-acl-updated", path(&present.id()), &present.project);

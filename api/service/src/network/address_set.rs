@@ -100,6 +100,7 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
 
 async fn update(call: &Call, present: &AddressSet, set: AddressSet) -> Outcome {
     call.check_tag(|| tag(present))?;
+    call.check_members_follow(|_| present.project.is_default()).await?;
     let expect = Expect::Present(call.bound_to(present.generation));
     let updated = propose(call, set, expect).await?;
     call.happened_in("network-address-set-updated", path(&present.id()), &present.project);

@@ -2,8 +2,9 @@
 //! `basalt recover`.
 //!
 //! Bridges and firewall tables are built from the state, so any update would remove the filters of these guests. The
-//! host's networking stays as it is until they are recovered or have stopped.
+//! host's networking stays as it is until they are recovered or have stopped, and the API refuses to change networks.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use basalt_driver::State;
@@ -18,7 +19,10 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Remembers the last answer of the engines. Guests become unknown only while no agent runs, or by a recovery.
 #[derive(Debug, Default)]
-pub(crate) struct UnknownGuests(Mutex<Option<Listing>>);
+pub(crate) struct UnknownGuests {
+    listing: Mutex<Option<Listing>>,
+    suspend_passes: AtomicBool,
+}
 
 #[derive(Debug)]
 struct Listing {
@@ -52,9 +56,21 @@ impl Listing {
 }
 
 impl UnknownGuests {
+    /// Whether they have prevented the latest pass over the networks.
+    pub(crate) fn suspend_passes(&self) -> bool {
+        self.suspend_passes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a pass over the networks may begin.
+    pub(crate) async fn allow_pass(&self, ctx: &Context) -> bool {
+        let is_allowed = self.check(ctx).await.is_ok();
+        self.suspend_passes.store(!is_allowed, Ordering::Relaxed);
+        is_allowed
+    }
+
     /// Refuses a change of the host's networking while unknown guests run.
     pub(crate) async fn check(&self, ctx: &Context) -> Result<(), StepError> {
-        let mut last = self.0.lock().await;
+        let mut last = self.listing.lock().await;
         let listing = match last.take() {
             Some(listing) if !listing.is_outdated(ctx.cluster.view().version) => listing,
             Some(_) | None => Listing::read(ctx).await,

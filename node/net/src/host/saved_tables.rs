@@ -1,0 +1,58 @@
+//! Brings back firewall tables from the scripts that last loaded them, for times when they cannot be built from the
+//! cluster's state.
+
+use basalt_runtime::Invocation;
+use tracing::info;
+
+use super::Host;
+use crate::table::{self, MARKER};
+use crate::{Error, state};
+
+impl Host {
+    /// Reloads those of our tables that another program has removed.
+    ///
+    /// # Errors
+    /// The first failure; the other tables are loaded all the same.
+    pub async fn restore_tables(&self) -> Result<(), Error> {
+        let _changes = self.changes.lock().await;
+        let _acl_changes = self.acl_changes.lock().await;
+        let _port_changes = self.port_changes.lock().await;
+        // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
+        let scripts = state::read_all(&self.state_dir, table::TEXT).await?;
+        if scripts.is_empty() {
+            return Ok(());
+        }
+        let listing = self.runner.run(Invocation::new("nft").args(["list", "tables"])).await;
+        let listing = listing.map_err(|source| Error::Firewall { source })?.text();
+        let mut outcome = Ok(());
+        for script in scripts {
+            let Some(missing) = missing_table(&script, &listing) else { continue };
+            info!(table = missing, "the firewall table was missing; reloading it as it was");
+            let marked = format!("{script}table inet {MARKER}\ndelete table inet {MARKER}\n");
+            let loaded = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked)).await;
+            outcome = outcome.and(loaded.map(drop).map_err(|source| Error::Firewall { source }));
+        }
+        outcome
+    }
+}
+
+/// Returns the first table that a script defines, but that is not in the output of `nft list tables`.
+fn missing_table<'a>(script: &'a str, listing: &str) -> Option<&'a str> {
+    let definitions = script.lines().filter(|line| line.starts_with("table "));
+    let mut tables = definitions.filter_map(|line| line.strip_suffix(" {"));
+    tables.find(|table| !listing.lines().any(|line| line == *table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_needed_if_any_of_its_tables_is_missing() {
+        let script =
+            "table bridge a\ndelete table bridge a\ntable bridge a {\n\tchain c {\n\t}\n}\ntable inet a {\n}\n";
+        assert_eq!(missing_table(script, "table inet a\ntable bridge a\n"), None);
+        assert_eq!(missing_table(script, "table bridge a\ntable inet ab\n"), Some("table inet a"));
+        assert_eq!(missing_table(script, ""), Some("table bridge a"));
+    }
+}
