@@ -112,3 +112,41 @@ fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeId;
+    use crate::testing::{map, member};
+
+    #[test]
+    fn every_service_of_the_cluster_is_listed() {
+        let mut node = member(NodeId(1), "node1");
+        node.config = map(&[
+            (CORE_DNS_ADDRESS.name(), "192.0.2.1"),
+            (CORE_METRICS_ADDRESS.name(), "0.0.0.0:9200"),
+            (CORE_WEB_ADDRESS.name(), "192.0.2.1"),
+        ]);
+        let mut state = ClusterState::default();
+        state.members.insert(node.id, node);
+        state.config.insert(NORTHBOUND.to_owned(), "tcp:192.0.2.2:6651".to_owned());
+        let listed =
+            all(&state).into_iter().map(|used| format!("{} {}:{}", used.transport.as_str(), used.host, used.port));
+        let expected = [
+            "tcp 127.0.0.1:8443",
+            "tcp 127.0.0.1:8444",
+            "udp 127.0.0.1:6081",
+            "udp 127.0.0.1:8444",
+            "udp 192.0.2.1:53",
+            "tcp 192.0.2.1:53",
+            "tcp 127.0.0.1:9200",
+            "tcp 192.0.2.1:443",
+            "tcp 192.0.2.2:6641",
+            "tcp 192.0.2.2:6642",
+            "tcp 192.0.2.2:6643",
+            "tcp 192.0.2.2:6644",
+            "tcp 192.0.2.2:6651",
+        ];
+        assert_eq!(listed.collect::<Vec<_>>(), expected);
+    }
+}
