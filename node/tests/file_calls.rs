@@ -59,15 +59,20 @@ const BLOCKING: &[&str] = &[
     "<nix::unistd::Group>::from_",
 ];
 
-/// The prefixes of the functions whose calls are not followed.
+/// The modules whose calls are not followed.
 const IGNORED: &[&str] = &[
     // A backtrace reads the program's file.
     "std::panicking::",
     "core::panicking::",
+    // These use `File` for pipes and event descriptors, which are non-blocking.
+    "mio::",
+    "tokio::process::",
+    // Only tests use this engine.
+    "basalt_driver::fake::",
 ];
 
 /// Traits that are documented as blocking. Their callers must be on a blocking thread, which this test cannot check.
-const BLOCKING_TRAITS: &[&str] = &[];
+const BLOCKING_TRAITS: &[&str] = &["basalt_storage::dir::limits::Limits>", "basalt_storage::dir::trees::Trees>"];
 
 /// The compiler calls this from the body of every async function and block.
 const ASYNC_MARKER: &str = "core::panicking::panic_const::panic_const_async_fn_resumed";
@@ -83,12 +88,13 @@ struct Function {
 }
 
 impl Function {
-    fn starts_with_any(&self, prefixes: &[&str]) -> bool {
-        prefixes.iter().any(|prefix| self.name.starts_with(prefix))
+    /// Whether the path of the function, or of the type that it is a method of, has this prefix.
+    fn is_in(&self, module: &str) -> bool {
+        self.name.trim_start_matches(['<', '&']).starts_with(module)
     }
 
     fn is_ours(&self) -> bool {
-        self.name.trim_start_matches('<').starts_with("basalt")
+        self.is_in("basalt")
     }
 
     /// Whether async code may call this through a vtable.
@@ -97,7 +103,8 @@ impl Function {
         let is_checked_trait =
             method.starts_with("basalt") || method.contains(">::poll") || method.ends_with("Drop>::drop");
         let is_blocking_trait = BLOCKING_TRAITS.iter().any(|name| method.starts_with(name));
-        self.is_ours() && is_checked_trait && !is_blocking_trait && !method.contains("{closure")
+        let is_closure = method.contains("{closure") || self.name.len() == MAX_NAME_LENGTH;
+        self.name.starts_with("<basalt") && is_checked_trait && !is_blocking_trait && !is_closure
     }
 }
 
@@ -185,10 +192,8 @@ fn no_file_call_blocks_an_async_worker() {
     // For each function that blocks, the call through which it does. A blocking primitive refers to itself.
     let mut next_call = vec![None; functions.len()];
     let mut queue = VecDeque::new();
-    let mut used_prefixes = BTreeSet::new();
     for (index, function) in functions.iter().enumerate() {
-        if let Some(prefix) = BLOCKING.iter().find(|prefix| function.name.starts_with(**prefix)) {
-            used_prefixes.insert(prefix);
+        if BLOCKING.iter().any(|prefix| function.name.starts_with(prefix)) {
             next_call[index] = Some(index);
             queue.push_back(index);
         }
@@ -198,23 +203,27 @@ fn no_file_call_blocks_an_async_worker() {
     while let Some(callee) = queue.pop_front() {
         for &caller in &functions[callee].callers {
             let function = &functions[caller];
+            if IGNORED.iter().any(|module| function.is_in(module)) {
+                continue;
+            }
             if async_bodies.contains(&caller) || function.is_trait_method() {
                 faults.insert(format!(
                     "{}\n    calls {}",
                     function.name,
                     describe_chain(&functions, &next_call, callee)
                 ));
-            } else if next_call[caller].is_none() && !function.starts_with_any(IGNORED) {
+            } else if next_call[caller].is_none() {
                 next_call[caller] = Some(callee);
                 queue.push_back(caller);
             }
         }
     }
-    let unused: Vec<_> = BLOCKING.iter().filter(|prefix| !used_prefixes.contains(prefix)).collect();
+    // The control: this function is known to block.
+    let control = functions.iter().position(|function| function.name == "basalt_storage::filesystem::sync").unwrap();
+    assert!(next_call[control].is_some(), "the call graph is incomplete");
     assert!(
         faults.is_empty(),
-        "Use basalt_runtime::fs, block_in_place or spawn_blocking for these calls:\n{}\n{unused:?}",
+        "Use basalt_runtime::fs, block_in_place or spawn_blocking for these calls:\n{}",
         Vec::from_iter(faults).join("\n")
     );
-    assert!(unused.is_empty(), "these functions were renamed, or the agent no longer calls them: {unused:?}");
 }

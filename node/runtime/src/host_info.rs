@@ -34,7 +34,7 @@ impl HostInfo {
             architecture,
             os_name: from("NAME"),
             os_version: from("VERSION_ID"),
-            cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
+            cpus: crate::block_in_place(std::thread::available_parallelism).map_or(1, |n| n.get() as u32),
             memory: meminfo("MemTotal").unwrap_or(0),
         }
     }

@@ -28,7 +28,7 @@ pub fn close() -> io::Result<()> {
 /// # Errors
 /// The ignored signals cannot be listed.
 pub fn catch_ignored_signals() -> io::Result<()> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
+    let status = crate::fs::read_to_string("/proc/self/status")?;
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).ok_or(io::ErrorKind::InvalidData)?;
     let ignored = u64::from_str_radix(mask.trim(), 16).map_err(io::Error::other)?;
     // Rust ignores SIGPIPE, and resets it for each child.

@@ -44,7 +44,7 @@ pub(crate) struct Headroom {
 
 /// How many slots for processors a VM gets on this host.
 pub(crate) fn processor_slots_here() -> u32 {
-    let processors = std::thread::available_parallelism().map_or(1, |count| count.get());
+    let processors = basalt_runtime::block_in_place(std::thread::available_parallelism).map_or(1, |count| count.get());
     u32::try_from(processors).unwrap_or(u32::MAX).min(PROCESSORS)
 }
 
