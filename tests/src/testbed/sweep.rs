@@ -66,7 +66,9 @@ pub fn remove(record: &Record) -> Result<()> {
         host::run(&["ip", "netns", "del", netns])?;
     }
     host::try_run(&["ip", "link", "del", &format!("{}-host", record.prefix)]);
-    if record.dir.exists() {
+    if record.dir.exists() && std::fs::remove_dir_all(&record.dir).is_err() {
+        // A test that has failed may leave immutable files.
+        host::try_run(&["chattr", "-R", "-f", "-i", "-a", super::path(&record.dir)]);
         std::fs::remove_dir_all(&record.dir).with_context(|| format!("remove {}", record.dir.display()))?;
     }
     record.forget()
