@@ -175,11 +175,25 @@ pub(crate) fn make_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
     if open_subvolume(&tree.node(path)?)?.is_some() {
         return Ok(());
     }
+    recreate(tree, path, |parent, name| call::create(parent.reopen()?, name))
+}
+
+/// Replaces a subvolume by a plain directory with the same content, so that hard links can lead into it. Its own
+/// attributes are lost, and the subvolumes in it become directories too.
+pub(crate) fn flatten_subvolume(tree: &Tree, path: &Path) -> io::Result<()> {
+    if open_subvolume(&tree.node(path)?)?.is_none() {
+        return Ok(());
+    }
+    recreate(tree, path, |parent, name| parent.mkdir(name, 0o700))
+}
+
+/// Moves the content of a directory into the one that `create` makes in its place.
+fn recreate(tree: &Tree, path: &Path, create: impl FnOnce(&Tree, &OsStr) -> io::Result<()>) -> io::Result<()> {
     let parent = tree.subtree(path.parent().unwrap_or(Path::new("")))?;
     let name: &OsStr = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let aside = format!(".basalt-{}", uuid::Uuid::new_v4().simple());
     parent.rename(name, &aside)?;
-    call::create(parent.reopen()?, name)?;
+    create(&parent, name)?;
     copy::tree(&parent.subtree(&aside)?, &parent.subtree(name)?, &[], &mut |_| {})?;
     remove_all(&parent.forced(), aside)
 }

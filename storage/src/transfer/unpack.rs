@@ -181,6 +181,8 @@ impl<'a> Unpacker<'a> {
             }
             if is_subvolume {
                 properties::make_subvolume(directory, Path::new(name))?;
+            } else if stays {
+                properties::flatten_subvolume(directory, Path::new(name))?;
             }
             let tree = directory.subtree(name)?;
             let left = if stays { names(&tree)? } else { BTreeSet::new() };

@@ -123,7 +123,11 @@ async fn subvolumes_come_back_on_btrfs_and_are_counted_elsewhere() {
     let config = BTreeMap::from([("size".to_owned(), "1GiB".to_owned())]);
     let btrfs = open_pool(&host, &name, PoolKind::Btrfs, &config).await.unwrap();
     let directories = open_pool(&host, &plain(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
-    let checked = AssertUnwindSafe(Box::pin(check_subvolumes(&btrfs, &directories))).catch_unwind().await;
+    let checks = async {
+        check_subvolumes(&btrfs, &directories).await;
+        check_links_across_former_subvolumes(&btrfs).await;
+    };
+    let checked = AssertUnwindSafe(Box::pin(checks)).catch_unwind().await;
     for volume in btrfs.volumes.list().await.unwrap() {
         btrfs.volumes.destroy(volume.id).await.unwrap();
     }
@@ -164,4 +168,28 @@ async fn check_subvolumes(btrfs: &Store, directories: &Store) {
     let restored = state(directories, flat).await;
     delta::send_changes(Before::Original(&mut description.as_slice()), &restored, &mut differences).await.unwrap();
     assert!(differences.is_empty());
+}
+
+/// No hard link crosses the border of a subvolume, so a directory that was one in the state before must not stay one.
+async fn check_links_across_former_subvolumes(btrfs: &Store) {
+    const SUBVOLUMES: &str = "btrfs subvolume create m; btrfs subvolume create m/inner; echo x > m/file; \
+                              echo y > m/inner/file; btrfs property set m ro true";
+    const DIRECTORY: &str = "mkdir m; cp -a old/file m; btrfs subvolume snapshot old/inner m/inner; \
+                             ln m/file a; ln m/file z";
+    const DESCRIBE: &str = "stat -c %h a m/file z; stat -c %i m/inner; cat z m/inner/file";
+    let source = empty(btrfs).await;
+    let copy = empty(btrfs).await;
+    let root = view(btrfs, source, Point::Now).await.root();
+    let copied = view(btrfs, copy, Point::Now).await.root();
+    shell(&root, SUBVOLUMES).await;
+    refresh(state(btrfs, source).await, btrfs, copy).await;
+
+    shell(&root, "btrfs property set m ro false; mv m old").await;
+    shell(&root, DIRECTORY).await;
+    refresh(state(btrfs, source).await, btrfs, copy).await;
+    assert_eq!(shell(&copied, DESCRIBE).await.trim(), "3\n3\n3\n256\nx\ny");
+
+    shell(&root, "rm -r m; mv old m").await;
+    refresh(state(btrfs, source).await, btrfs, copy).await;
+    assert_eq!(shell(&copied, "stat -c %h a m/file; stat -c %i m; ls -A").await.trim(), "2\n1\n256\na\nm\nz");
 }
