@@ -104,6 +104,13 @@ fn ours(node: &Node, name: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Runs a script in a stopped container of ours, with the path of the letter as `$0`.
+fn change_letter(node: &Node, name: &str, script: &str) {
+    node.basalt(&["start", name]).unwrap();
+    node.basalt(&["exec", name, "--", "sh", "-c", script, &format!("/{LETTER}")]).unwrap();
+    node.basalt(&["stop", name, "--force"]).unwrap();
+}
+
 /// Moves a container here and back, twice.
 fn instances(pair: &Pair, mode: &str) {
     let Pair { cli, .. } = pair;
@@ -141,6 +148,11 @@ fn instances(pair: &Pair, mode: &str) {
     cli.run(&["copy", &format!("other:{back}"), &copy, "--mode", mode]);
     assert_eq!(ours(node, mode), "one 5");
     cli.run(&["delete", &format!("other:{back}")]);
+    change_letter(node, mode, "busybox ln $0 $0.link");
+    let refused = cli.refused(&["move", &copy, &format!("other:{back}"), "--mode", mode]);
+    assert!(refused.contains("lacks hard links") && refused.contains("/root/letter.link"), "{refused}");
+    cli.run(&["delete", &format!("other:{back}")]);
+    change_letter(node, mode, "rm $0.link");
     cli.run(&["move", &copy, &format!("other:{back}"), "--mode", mode]);
     assert_eq!(read(&pair.there(&format!("containers/{back}/rootfs/{LETTER}"))), "one");
 }

@@ -102,8 +102,15 @@ pub type ProgressSink = dyn Fn(String) + Send + Sync;
 pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
     fn check(&self, peer: &Peer) -> Result<(), PortError>;
-    /// Sends a volume. Returns once the other server has all of it.
-    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError>;
+    /// Sends a volume. Returns once the other server has it. If its protocol has no place for something, such as hard
+    /// links, `omits` is called before the other server can finish.
+    async fn send(
+        &self,
+        way: Transport,
+        payload: Payload,
+        notify: Notify<'_>,
+        omits: Notify<'_>,
+    ) -> Result<(), PortError>;
     /// Waits for another server that sends something, and for what it says of it.
     async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
 }

@@ -7,6 +7,7 @@
 //!  relay   the client, to both           websocket operation             websocket operation
 //! ```
 
+pub(crate) mod incomplete;
 pub(crate) mod receive;
 
 use basalt_model::{SnapshotName, Timestamp};
@@ -86,8 +87,12 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
         };
         async move {
             let notify = reporter(&handle);
-            permitted(&lease, call.ports.migrations.send(way, payload, &*notify)).await?;
-            Ok(Map::new())
+            let volume = payload.volume;
+            let omits = |what| call.incomplete_copies.note_omission(volume, what);
+            let sent = permitted(&lease, call.ports.migrations.send(way, payload, &*notify, &omits)).await;
+            let omission = call.incomplete_copies.note_end(volume);
+            sent?;
+            Ok(Map::from_iter(omission.map(|what| ("warning".to_owned(), json!(format!("the copy lacks {what}"))))))
         }
     })
 }

@@ -20,6 +20,7 @@ use basalt_types::operation::Operation;
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::members::Members;
+use crate::migration::incomplete::IncompleteCopies;
 use crate::object_lock::Locks;
 use crate::operation::{Handle, New};
 use crate::outcome::Metadata;
@@ -58,12 +59,20 @@ pub struct Service {
     pub ports: Ports,
     pub secrets: Secrets,
     pub locks: Locks,
+    pub(crate) incomplete_copies: IncompleteCopies,
     pub(crate) members: Box<dyn Members>,
 }
 
 impl Service {
     pub fn new(tasks: Arc<TaskContext>, ports: Ports, members: Box<dyn Members>) -> Arc<Self> {
-        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default(), members })
+        Arc::new(Service {
+            tasks,
+            ports,
+            secrets: Secrets::default(),
+            locks: Locks::default(),
+            incomplete_copies: IncompleteCopies::default(),
+            members,
+        })
     }
 
     /// Returns the state as this member knows it now.

@@ -104,7 +104,13 @@ impl Migrations for FakeMigrations {
         }
     }
 
-    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError> {
+    async fn send(
+        &self,
+        way: Transport,
+        payload: Payload,
+        notify: Notify<'_>,
+        omits: Notify<'_>,
+    ) -> Result<(), PortError> {
         let (mut control, mut files) = connect(way).await?;
         let offered = snapshots(&payload.config);
         assert_eq!(offered.len(), payload.snapshots.len());
@@ -112,6 +118,10 @@ impl Migrations for FakeMigrations {
         let answer = control.receive().await?;
         if let Some(why) = answer["why"].as_str() {
             return Err(PortError::Invalid(format!("the other server refuses it: {why}")));
+        }
+        // A snapshot of this name makes the target an Incus server.
+        if offered.iter().any(|(name, _)| name == "linked") {
+            omits("hard links".into());
         }
         files.send(serde_json::to_value(&payload.config).unwrap()).await?;
         for name in answer["names"].as_array().unwrap() {

@@ -262,3 +262,33 @@ async fn another_server_brings_no_snapshots_that_the_project_blocks() {
         assert!(received.err.contains("restricted.snapshots"), "{received:?}");
     }
 }
+
+/// The stock clients end a move with this deletion. They talk to another member than the owner here.
+#[tokio::test]
+async fn the_deletion_after_an_incomplete_copy_is_refused_once() {
+    let near = World::of(2).await;
+    let far = World::of(1).await;
+    let source = near.client();
+    for (name, snapshot) in [("whole", "s0"), ("partial", "linked")] {
+        near.create_on(name, false, "?target=node2").await;
+        source.post(&format!("{VOLUMES}?target=node2"), json!({"name": name})).await.ok();
+        for collection in [INSTANCES, VOLUMES] {
+            let url = format!("{collection}/{name}");
+            source.done(source.post(&format!("{url}/snapshots"), json!({"name": snapshot})).await).await;
+            let post = json!({"name": name, "source": {"type": "migration"}});
+            let [sent, _] = copy("pull", [&near, &far], (&url, json!({"name": name})), (collection, post)).await;
+            assert!(sent.succeeded(), "{sent:?}");
+            if name == "partial" {
+                assert_eq!(sent.metadata.unwrap()["warning"], "the copy lacks hard links");
+                let refused = source.delete(&url).await.error(400);
+                assert!(refused.contains("lacks hard links") && refused.contains("again"), "{refused}");
+                source.get(&url).await.ok();
+            }
+            let deleted = source.delete(&url).await;
+            if collection == INSTANCES {
+                source.done(deleted).await;
+            }
+            source.get(&url).await.error(404);
+        }
+    }
+}

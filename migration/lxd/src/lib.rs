@@ -15,6 +15,7 @@ mod confined;
 mod export;
 mod index;
 mod link;
+mod omission;
 pub mod protocol;
 mod receive;
 mod send;
@@ -50,9 +51,15 @@ impl Migrations for NodeMigrations {
         self.remotes.judge(&link::url(peer, "")?)
     }
 
-    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError> {
+    async fn send(
+        &self,
+        way: Transport,
+        payload: Payload,
+        notify: Notify<'_>,
+        omits: Notify<'_>,
+    ) -> Result<(), PortError> {
         let sockets = self.connect(way).await?;
-        send::send(self, sockets, &payload, notify).await
+        send::send(self, sockets, &payload, notify, omits).await
     }
 
     async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {

@@ -24,7 +24,7 @@ use crate::link::Sockets;
 use crate::protocol::header::{self, Features, Form, Header, Offer, Pair, Shift, Snapshot, Verdict};
 use crate::protocol::socket::{pass_in, pass_out};
 use crate::protocol::{Socket, block, files};
-use crate::{NodeMigrations, add, form, index, lost, rsync_failed};
+use crate::{NodeMigrations, add, form, index, lost, omission, rsync_failed};
 
 /// How long the other side may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,9 +41,10 @@ pub(super) async fn send(
     sockets: Sockets,
     payload: &Payload,
     notify: Notify<'_>,
+    omits: Notify<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let sent = Source { node, payload, notify }.send(&mut control, &mut files).await;
+    let sent = Source { node, payload, notify, omits }.send(&mut control, &mut files).await;
     if let Err(error) = &sent {
         // It may have gone.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -56,6 +57,7 @@ struct Source<'a> {
     node: &'a NodeMigrations,
     payload: &'a Payload,
     notify: Notify<'a>,
+    omits: Notify<'a>,
 }
 
 impl Source<'_> {
@@ -151,7 +153,13 @@ impl Source<'_> {
                  it to another pool first";
             return Err(PortError::Invalid(why.into()));
         }
+        // After the copy of a snapshot, no client deletes anything.
+        let mut is_checked = self.payload.point.is_some();
         for point in all {
+            if !is_checked && let Some(omission) = self.omission(store, point, answer.features(form)).await? {
+                (self.omits)(omission);
+                is_checked = true;
+            }
             let view = self.view(store, point).await?;
             if shift(&view) != main {
                 let why = "a snapshot uses a different ID mapping on disk than the current files, which the other server \
@@ -161,6 +169,21 @@ impl Source<'_> {
             self.state(&view, (form, answer.features(form)), files).await?;
         }
         Ok(())
+    }
+
+    /// Names something that the other server does not get of a state.
+    async fn omission(&self, store: &Store, point: Point, features: Features) -> Result<Option<String>, PortError> {
+        match self.payload.payload_kind {
+            PayloadKind::Vm => Ok(Some(omission::OF_VMS.to_owned())),
+            PayloadKind::Disk => Ok(None),
+            PayloadKind::Container | PayloadKind::Files => {
+                let view = self.view(store, point).await?;
+                let find = move || omission::find(&view.root(), features.xattrs == Some(true));
+                spawn_blocking("look for hard links", find)
+                    .await
+                    .map_err(|error| PortError::Internal(error.to_string()))
+            }
+        }
     }
 
     async fn state(

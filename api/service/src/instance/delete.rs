@@ -10,6 +10,7 @@ use serde_json::{Map, json};
 use super::stopped;
 use crate::call::Call;
 use crate::error::Error;
+use crate::migration::incomplete;
 use crate::outcome::Outcome;
 use crate::{render, wait};
 
@@ -54,6 +55,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             return Err(Error::Unavailable(why));
         }
     }
+    incomplete::check_deletion(&call, instance.id.into())?;
     call.propose(delete).await?;
     match lost {
         None => deleting(&call, instance),

@@ -1,0 +1,75 @@
+//! What the protocol of LXD and Incus leaves out of a tree.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::Path;
+
+use basalt_storage::confined::flags::PROTECTION;
+use basalt_storage::confined::{NodeKind, Tree, Visit, acl};
+
+/// What a VM has beside its disk.
+pub(super) const OF_VMS: &str = "the UEFI variables and the TPM state";
+
+/// Names the first property of the files below `root` that rsync does not bring to the other server. Blocks.
+pub(super) fn find(root: &Path, sends_xattrs: bool) -> Option<String> {
+    let mut omission = None;
+    let searched = search(root, sends_xattrs, &mut omission);
+    omission.or_else(|| searched.err().map(|error| format!("hard links or ACLs, which could not be checked ({error})")))
+}
+
+fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io::Result<()> {
+    let tree = Tree::open(root)?;
+    let (device, _) = tree.stat("")?.identity;
+    let mut linked = HashSet::new();
+    tree.walk(&mut |path, node, visit| {
+        if visit == Visit::Leave {
+            return Ok(());
+        }
+        let found = node.attributes();
+        let is_directory = found.kind == NodeKind::Dir;
+        let xattrs = node.xattrs()?;
+        let property = if !is_directory && found.links > 1 && !linked.insert(found.identity) {
+            "hard links"
+        } else if is_directory && found.identity.0 != device {
+            "Btrfs subvolumes"
+        } else if node.flags()?.intersects(PROTECTION) {
+            "immutable and append-only flags"
+        } else if xattrs.iter().any(|name| acl::NAMES.iter().any(|acl| name == acl)) {
+            "ACLs"
+        } else if !sends_xattrs && !xattrs.is_empty() {
+            "extended attributes"
+        } else {
+            return Ok(());
+        };
+        *omission = Some(format!("{property}, as of {:?}", Path::new("/").join(path)));
+        // One is enough, and only an error ends a walk.
+        Err(io::ErrorKind::Interrupted.into())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_trees_that_would_change_have_an_omission() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("root");
+        std::fs::create_dir(&root).unwrap();
+        std::fs::write(root.join("a"), "x").unwrap();
+        std::fs::hard_link(root.join("a"), directory.path().join("outside")).unwrap();
+        let file = Tree::open(&root).unwrap().node("a").unwrap();
+        file.set_xattr("user.note", b"x").unwrap();
+        assert_eq!(find(&root, true), None);
+        assert!(find(&root, false).unwrap().starts_with("extended attributes"));
+
+        std::fs::hard_link(root.join("a"), root.join("b")).unwrap();
+        assert_eq!(find(&root, true).unwrap(), "hard links, as of \"/b\"");
+
+        // The owner, the user 5, the group, the mask and others, each as tag, permissions and ID.
+        let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 5, 0, 0, 0]);
+        file.set_xattr(acl::NAMES[0], &[[2, 0, 0, 0].as_slice(), entries.as_flattened()].concat()).unwrap();
+        assert_eq!(find(&root, true).unwrap(), "ACLs, as of \"/a\"");
+        assert!(find(&root.join("missing"), true).unwrap().contains("could not be checked"));
+    }
+}
