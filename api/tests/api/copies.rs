@@ -466,7 +466,7 @@ async fn a_refresh_brings_the_configuration() {
     let client = world.client();
     world.set_default_driver(basalt_model::pool::PoolKind::Btrfs);
     let root = |size: &str| json!({"root": {"type": "disk", "path": "/", "pool": "default", "size": size}});
-    let first = json!({"config": {"user.old": "1", "security.protection.delete": "true"}, "devices": root("8MiB")});
+    let first = json!({"config": {"user.old": "1", "security.protection.delete": "true"}, "devices": root("56MiB")});
     world.create("a", false).await;
     client.patch("/1.0/instances/a", first).await.ok();
     for name in ["b", "full1"] {

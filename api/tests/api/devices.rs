@@ -5,7 +5,6 @@ use basalt_model::Command;
 use basalt_model::command::InstanceCommand;
 use serde_json::{Value, json};
 
-use crate::client::Answer;
 use crate::world::World;
 
 fn directory() -> Value {
@@ -97,26 +96,4 @@ async fn what_is_stored_stays_until_it_is_changed() {
     assert!(client.patch("/1.0/instances/v1", other).await.error(400).contains("devices.data.type"));
     client.done(client.put("/1.0/instances/v1/state", json!({"action": "start"})).await).await;
     client.done(client.put("/1.0/instances/v1", json!({"devices": {}})).await).await;
-}
-
-#[tokio::test]
-async fn a_size_that_limits_nothing_comes_with_a_warning() {
-    let world = World::of(1).await;
-    let client = world.client();
-    let root = |size: &str| json!({"root": {"type": "disk", "path": "/", "pool": "default", "size": size}});
-    let warned = |answer: &Answer| answer.header("warning").contains("does not limit containers: pool default");
-    for (name, kind) in [("c1", "container"), ("v1", "virtual-machine")] {
-        let made = client.post("/1.0/instances", wanted(name, kind, root("1GiB"))).await;
-        assert_eq!(warned(&made), kind == "container");
-        client.done(made).await;
-        let url = format!("/1.0/instances/{name}");
-        let changed = client.patch(&url, json!({"devices": root("2GiB")})).await;
-        assert_eq!(warned(&changed), kind == "container", "{changed:?}");
-        assert!(!warned(&client.patch(&url, json!({"description": "mine"})).await), "it was there before");
-        let changed = client.put(&url, json!({"devices": root("3GiB")})).await;
-        assert_eq!(warned(&changed), kind == "container", "{changed:?}");
-        client.done(changed).await;
-    }
-    assert!(warned(&client.patch("/1.0/profiles/default", json!({"devices": root("1GiB")})).await));
-    assert!(warned(&client.post("/1.0/profiles", json!({"name": "small", "devices": root("1GiB")})).await));
 }

@@ -7,6 +7,7 @@ use crate::access::{Remote, add_token, listen};
 use crate::world::World;
 
 async fn project(world: &World, config: Value) {
+    world.set_default_driver(basalt_model::pool::PoolKind::Btrfs);
     assert_eq!(world.client().post("/1.0/projects", json!({"name": "p", "config": config})).await.code, 201);
     let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
     world.client().put("/1.0/profiles/default?project=p", json!({"devices": {"root": root}})).await.ok();

@@ -167,6 +167,7 @@ async fn an_import_gets_the_unused_volumes_that_its_original_never_had() {
 async fn an_inherited_root_disk_is_inherited_again() {
     let world = with_target(1).await;
     let client = world.client();
+    world.set_default_driver(basalt_model::pool::PoolKind::Btrfs);
     let root = |size| json!({"root": {"type": "disk", "path": "/", "pool": "default", "size": size}});
     let devices = async |of: &str| client.get(&format!("{INSTANCES}/{of}")).await.ok()["devices"].clone();
     for (name, devices) in [("plain", json!({})), ("sized", root("50MiB"))] {

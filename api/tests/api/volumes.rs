@@ -403,8 +403,13 @@ async fn a_size_is_a_limit_only_where_the_pool_can_limit() {
     assert_eq!(client.get(DATA).await.ok()["config"], json!({"size": "3GiB"}));
     client.post("/1.0/storage-pools", json!({"name": "plain", "driver": "dir"})).await.ok();
     let plain = "/1.0/storage-pools/plain/volumes/custom";
-    let made = client.post(plain, json!({"name": "data", "config": {"size": "1GiB"}})).await;
-    assert!(made.header("warning").contains("not enforced"), "{}", made.header("warning"));
+    let sized = json!({"name": "data", "config": {"size": "1GiB"}});
+    assert!(client.post(plain, sized.clone()).await.error(400).starts_with("config.size: pool plain cannot limit"));
+    assert!(client.post(DATA, json!({"name": "data", "pool": "plain"})).await.error(400).starts_with("config.size"));
+    client.patch("/1.0/storage-pools/plain", json!({"config": {"volume.size": "10GiB"}})).await.ok();
+    client.post(plain, json!({"name": "data"})).await.ok();
+    assert_eq!(client.get(&format!("{plain}/data")).await.ok()["config"], json!({}));
+    assert!(client.patch(&format!("{plain}/data"), sized).await.error(400).starts_with("config.size"));
     let state = client.get(&format!("{plain}/data/state")).await.ok();
     assert_eq!(state["usage"], json!({"used": 4096, "total": 0}), "a total would be a promise");
     let disk = client.post(plain, json!({"name": "disk", "content_type": "block"})).await;

@@ -295,6 +295,14 @@ impl World {
         self.shared.state.lock().unwrap().feature_level = level;
     }
 
+    /// Changes the driver of the pool `default`, which begins as `dir`.
+    pub(crate) fn set_default_driver(&self, kind: basalt_model::pool::PoolKind) {
+        let mut state = self.shared.state.lock().unwrap();
+        let name = PoolName::new("default").unwrap();
+        let pool = Pool { kind, ..state.pools.get(&name).unwrap().clone() };
+        state.pools.insert(name, pool);
+    }
+
     /// Creates an instance with an empty root.
     pub(crate) async fn create(&self, name: &str, start: bool) {
         self.create_on(name, start, "").await;
@@ -394,6 +402,10 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     if instance.run.intent == Intent::Deleted {
         let is_up = instance.placement.owner().is_some_and(|(owner, _)| view.online(owner));
         return is_up.then_some(Command::Instance(InstanceCommand::Forget { id, epoch }));
+    }
+    let is_offline = instance.placement.owner().is_some_and(|(owner, _)| !view.online(owner));
+    if is_offline && instance.name.as_str().starts_with("heavy") {
+        return None;
     }
     if instance.settled() {
         return followed(instance);

@@ -108,13 +108,20 @@ impl ClusterState {
 
     /// Returns the instance's devices, merged over those of its profiles. A device replaces one of the same name
     /// entirely.
-    pub(crate) fn configured_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
+    pub fn configured_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
         let mut devices = Devices::new();
         for profile in self.profiles_of(project, spec) {
             devices.extend(profile.devices.iter().map(|(k, v)| (k.clone(), v.clone())));
         }
         devices.extend(spec.devices.iter().map(|(k, v)| (k.clone(), v.clone())));
         devices
+    }
+
+    /// Whether a device of an instance or of its profiles has one of these keys. That is much faster than parsing them.
+    pub fn has_device_key(&self, instance: &Instance, keys: &[&str]) -> bool {
+        let inherited = self.profiles_of(&instance.project, &instance.spec).map(|profile| &profile.devices);
+        let mut devices = inherited.chain([&instance.spec.devices]).flat_map(BTreeMap::values);
+        devices.any(|device| keys.iter().any(|key| device.contains_key(*key)))
     }
 
     /// Returns one value of the expanded configuration.

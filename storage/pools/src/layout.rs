@@ -82,7 +82,7 @@ pub fn volume_accounting(volume: &CustomVolume) -> Accounting {
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
 }
 
-/// Omits the size of a file system in a pool that does not support size limits. Users are notified when they set it.
+/// Omits the size of a file system in a pool that does not support size limits. Saved data may bring one along.
 fn possible(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
     size.filter(|_| volume.content != Content::Files || store.volumes.limits_files())
 }

@@ -179,14 +179,22 @@ fn the_size_of_a_running_container_changes_on_zfs() {
     assert_eq!(exec(node, "c1", fill), "full");
 }
 
-/// Directories have no limits: the size is kept for a move to a pool that has them.
+/// Directories have no limits: the size of an imported container is kept for a move to a pool that has them.
 #[test]
 fn a_size_is_no_obstacle_on_plain_directories() {
-    require!(facility::containers());
+    require!(facility::containers().or_else(facility::btrfs));
     let bed = cluster(2, "dir");
     let [a, b] = &bed.nodes[..] else { panic!("two nodes") };
-    a.basalt(&["launch", "busybox", "c1", "--target", &a.name]).unwrap();
-    a.basalt(&["config", "device", "override", "c1", "root", "size=100MiB"]).unwrap();
+    a.basalt(&["create", "busybox", "c0", "--target", &a.name]).unwrap();
+    assert!(a.basalt(&["config", "device", "override", "c0", "root", "size=100MiB"]).is_err());
+    a.basalt(&["storage", "create", "limited", "btrfs", "size=1GiB"]).unwrap();
+    a.basalt(&["move", "c0", "--storage", "limited", "--device", "root,size=100MiB"]).unwrap();
+    let file = bed.dir().join("c0.tar").display().to_string();
+    a.basalt(&["export", "c0", &file, "--compression", "none"]).unwrap();
+    assert!(a.basalt(&["move", "c0", "--storage", "default"]).is_err());
+    a.basalt(&["move", "c0", "--storage", "default", "--device", "root,size="]).unwrap();
+    a.basalt(&["import", &file, "c1", "--storage", "default"]).unwrap();
+    a.basalt(&["start", "c1"]).unwrap();
     a.basalt(&["copy", "c1", "c2"]).unwrap();
     a.basalt(&["stop", "c1", "--force"]).unwrap();
     a.basalt(&["move", "c1", "--target", &b.name]).unwrap();

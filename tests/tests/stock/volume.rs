@@ -61,14 +61,15 @@ fn read(bed: &Bed, pool: &str, volume: &str) -> String {
 }
 
 fn life(bed: &Bed) {
-    volume(bed, &format!("create default data size=1GiB user.a=b --target {}", bed.home));
+    volume(bed, &format!("create default data user.a=b --target {}", bed.home));
     volume(bed, "create default disk --type=block size=8MiB");
     refused(bed, "create default data colour=red", "colour");
+    refused(bed, "set default data size=1GiB", "cannot limit files");
     let list = volume(bed, "list default --format csv");
     assert!(list.contains("custom,data,") && list.contains("custom,disk,") && list.contains("container,c1,"), "{list}");
     let list = volume(bed, "list default type=custom --format csv");
     assert!(list.contains(&bed.home) && !list.contains("container,"), "{list}");
-    assert_eq!(volume(bed, "get default data size").trim(), "1GiB");
+    assert_eq!(volume(bed, "get default disk size").trim(), "8MiB");
     volume(bed, "set default data user.a=c");
     assert_eq!(volume(bed, "get default data user.a").trim(), "c");
     volume(bed, "unset default data user.a");

@@ -39,7 +39,7 @@ struct Proposal {
 
 /// What happens to the guest of an instance that is moved.
 enum Guest {
-    /// It runs on until the last changes are copied.
+    /// It runs on until the last changes are copied, or it is a VM that stays paused.
     RunsOn,
     /// Its user has to stop it first, for this reason.
     Stops(String),
@@ -94,7 +94,7 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         _ if !instance.runs() => Guest::Down,
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
         Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
-        None if instance.can_move_live() => {
+        None if view.can_move_unstopped(instance) => {
             view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
         }
         None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
@@ -261,7 +261,38 @@ fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Err
         None => instance.target.clone(),
     };
     let spec = planned_spec(call, instance, &project, body)?;
+    check_foreign_volumes(&call.view, instance, &project, &spec, body)?;
     Ok(MovePlan { target, project, name, spec })
+}
+
+/// Refuses a move after which the instance would write to the volume of another instance, only because that has the same name
+/// in the new `project`.
+fn check_foreign_volumes(
+    view: &StateView,
+    instance: &Instance,
+    project: &ProjectName,
+    spec: &Spec,
+    body: &Rename,
+) -> Result<(), Error> {
+    if view.volume_project(project) == view.volume_project(&instance.project) {
+        return Ok(());
+    }
+    for (device, disk) in view.volume_disks(project, spec) {
+        let is_requested = body.devices.as_ref().is_some_and(|devices| devices.contains_key(&device));
+        if disk.readonly || is_requested || !instance.spec.devices.contains_key(&device) {
+            continue;
+        }
+        let mut namesakes = view.volumes_named(&disk.pool, project, &disk.volume);
+        if namesakes.any(|volume| view.instances_with(volume).next().is_some()) {
+            let volume = &disk.volume;
+            let why = format!(
+                "project {project} has another storage volume {volume}, which an instance there uses: detach the \
+                 device, or name its volume with --device {device},source={volume}"
+            );
+            return Err(Error::invalid(format!("devices.{device}"), why));
+        }
+    }
+    Ok(())
 }
 
 fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &Rename) -> Result<Spec, Error> {
@@ -294,6 +325,7 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         let chosen = spec.profiles != present.profiles;
         stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
     }
+    spec::check_effect(&call.view, project, &spec, Some(instance))?;
     spec::complete(&call.view, project, spec, Some(present))
 }
 

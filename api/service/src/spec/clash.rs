@@ -1,12 +1,11 @@
 //! Devices of profiles that would take the place of another one in a container: its path, or the name of its interface.
-//! Two interfaces of one name keep the container from starting, so they are refused. Two disks at one path are
-//! accepted, as in Incus and earlier releases, and a warning says that one hides the other.
+//! Both are refused. Two disks at one path do not keep the container from starting, so saved data may bring them along.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use basalt_model::device::Device;
-use basalt_model::instance::{Kind, Spec};
+use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::nic;
 use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, ProjectName};
@@ -63,14 +62,32 @@ pub(super) fn check(
     }
 }
 
-/// Returns a warning for such a container if one of its disks hides another one.
-pub(super) fn warning(
+/// Checks a container that is new, or that is a change or a copy of `former`.
+///
+/// # Errors
+/// Names two disks at one path, unless `former` has two there.
+pub(super) fn check_paths(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    present: Option<&Spec>,
-) -> Option<String> {
-    let clash = of_spec(state, project, spec, present).into_iter().find(|clash| !clash.is_fatal())?;
+    former: Option<&Instance>,
+) -> Result<(), Error> {
+    if spec.kind != Kind::Container {
+        return Ok(());
+    }
+    let before = former.map(|former| state.parsed_devices(&former.project, &former.spec)).unwrap_or_default();
+    match find(before, state.parsed_devices(project, spec)).into_iter().find(|clash| !clash.is_fatal()) {
+        Some(clash) => {
+            let why = format!("{clash}: change one, or give both the same name, so that one replaces the other");
+            Err(Error::invalid("devices", why))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns a warning for a copy or a restored container in which one disk hides another one.
+pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
+    let clash = of_spec(state, project, spec, None).into_iter().find(|clash| !clash.is_fatal())?;
     Some(format!("{clash}: one hides the other"))
 }
 
@@ -84,40 +101,35 @@ fn of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Op
 }
 
 /// Checks the containers that use `profile`, which gets new `devices`. `sees` indicates whether the caller may see
-/// those in a project. Returns a warning if one disk hides another in any of them.
+/// those in a project.
 ///
 /// # Errors
-/// Names the profile's interface, and the first container in which another one has its name.
+/// Names the profile's device, and the first container in which another one has its place.
 pub fn check_users(
     state: &ClusterState,
     profile: &Profile,
     devices: &Devices,
     sees: impl Fn(&ProjectName) -> bool,
-) -> Result<Option<String>, Error> {
+) -> Result<(), Error> {
     if *devices == profile.devices {
-        return Ok(None);
+        return Ok(());
     }
     let mut after = state.clone();
     let changed = Profile { devices: devices.clone(), ..profile.clone() };
     after.profiles.insert((profile.project.clone(), profile.name.clone()), changed);
     let users = state.profile_users(&profile.project, &profile.name);
-    let mut warning = None;
     for user in users.filter(|user| user.spec.kind == Kind::Container) {
         let parsed = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
-        for clash in find(parsed(state), parsed(&after)) {
-            let is_fatal = clash.is_fatal();
+        if let Some(clash) = find(parsed(state), parsed(&after)).into_iter().next() {
             let Clash { key, value, devices: [one, other] } = clash;
             let is_new = |name: &String| devices.get(name) != profile.devices.get(name);
             let (wrong, holder) = if is_new(&one) { (one, other) } else { (other, one) };
             let whose = if sees(&user.project) { format!("instance {}", user.name) } else { "an instance".to_owned() };
             let why = format!("{value:?} is taken by device {holder} of {whose}");
-            if is_fatal {
-                return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
-            }
-            warning.get_or_insert_with(|| format!("device {wrong}: {key} {why}: one hides the other"));
+            return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
         }
     }
-    Ok(warning)
+    Ok(())
 }
 
 /// Returns the places that several devices have `after` a change, unless several had them `before`.
@@ -169,10 +181,10 @@ mod tests {
         let refused = "devices.more.name: \"eth5\" is taken by device own of ";
         assert_eq!(reported(&nic("more", "eth5"), true), Err(format!("{refused}instance c1")));
         assert_eq!(reported(&nic("more", "eth5"), false), Err(format!("{refused}an instance")));
-        assert_eq!(reported(&nic("more", "eth6"), true), Ok(None));
-        let hidden = "device shared: path \"/data\" is taken by device data of instance c1: one hides the other";
-        assert_eq!(reported(&disk("/data"), true), Ok(Some(hidden.to_owned())));
-        assert_eq!(reported(&disk("/more"), true), Ok(None));
+        assert_eq!(reported(&nic("more", "eth6"), true), Ok(()));
+        let hidden = "devices.shared.path: \"/data\" is taken by device data of instance c1";
+        assert_eq!(reported(&disk("/data"), true), Err(hidden.to_owned()));
+        assert_eq!(reported(&disk("/more"), true), Ok(()));
         let held = Profile { devices: nic("more", "eth5"), ..profile.clone() };
         state.profiles.insert((held.project.clone(), held.name.clone()), held.clone());
         let mut edited = held.devices.clone();
@@ -199,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_may_have_a_disk_at_the_path_of_a_profile() {
+    fn only_saved_data_has_a_disk_at_the_path_of_a_profile() {
         let (mut state, before) = (ClusterState::default(), testing::instance("c1").spec);
         let profile = Profile { devices: disk("/data"), ..testing::profile("default") };
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
@@ -207,12 +219,14 @@ mod tests {
         let devices = [("own".to_owned(), disk("/data/").remove("shared").unwrap())].into();
         let (spec, project) = (Spec { devices, ..before.clone() }, ProjectName::default_project());
         assert_eq!(complete(&view, &project, spec.clone(), Some(&before)).unwrap(), spec);
-        let reported = warning(&view, &project, &spec, Some(&before)).unwrap();
+        let refused = check_paths(&view, &project, &spec, None).unwrap_err().to_string();
+        assert!(refused.starts_with("devices: the devices own and shared would both have path=/data"), "{refused}");
+        let reported = warning(&view, &project, &spec).unwrap();
         assert_eq!(reported, "the devices own and shared would both have path=/data: one hides the other");
     }
 
     #[test]
-    fn disks_of_two_profiles_may_share_a_path() {
+    fn disks_of_two_profiles_share_a_path_only_if_they_did_before() {
         let (mut state, mut spec) = (ClusterState::default(), testing::instance("c1").spec);
         spec.profiles.clear();
         for (name, device) in [("default", "a"), ("more", "b")] {
@@ -222,9 +236,8 @@ mod tests {
             state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
         }
         let project = ProjectName::default_project();
-        assert!(check(&state, &project, &spec, None).is_ok(), "earlier releases accept it");
-        let reported = warning(&state, &project, &spec, None).unwrap();
-        assert_eq!(reported, "the devices a and b would both have path=/data: one hides the other");
-        assert_eq!(warning(&state, &project, &spec, Some(&spec)), None, "it was there before");
+        let former = Instance { spec: spec.clone(), ..testing::instance("c1") };
+        assert!(check_paths(&state, &project, &spec, None).is_err());
+        assert!(check_paths(&state, &project, &spec, Some(&former)).is_ok());
     }
 }

@@ -40,10 +40,14 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let with_snapshots = point.is_none() && !body.source.volume_only;
     let snapshots = if with_snapshots { copied(&call.view, &source, volume.id) } else { Vec::new() };
     let (copy, snapshots) = plan(source.id, point, snapshots);
+    let is_resized = volume.size() != source.size();
     let description = if body.description.is_empty() { source.description } else { body.description };
     // Where nothing else is asked for, the copy is beside its source.
     let owner = if call.target().is_some() { volume.owner } else { source.owner };
     let volume = CustomVolume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
+    if is_resized {
+        edit::check_enforced(&call, &volume)?;
+    }
     let warning = edit::unlimited(&call, &volume);
     let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };

@@ -2,6 +2,7 @@
 
 use basalt_model::Command;
 use basalt_model::command::VolumeCommand;
+use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_types::volume::Post;
@@ -44,20 +45,25 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
         }
         other => return Err(Error::invalid("content_type", format!("{other:?} is neither filesystem nor block"))),
     };
+    let has_own_size = SIZE.text(&body.config).is_some_and(|size| !size.is_empty());
     let config = config::new(&call.view, pool, content, body.config)?;
     let volume = record(&call, (&pool.name, &body.name), (content, Origin::Empty), config)?;
-    let volume = CustomVolume { description: body.description, ..volume };
+    let mut volume = CustomVolume { description: body.description, ..volume };
+    if !has_own_size && edit::is_unenforced(&call, &volume) {
+        // The pool's default is then for disks alone.
+        volume.config.remove(SIZE.name());
+    }
+    edit::check_enforced(&call, &volume)?;
     if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < LEAST_DISK) {
         let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));
     }
     let on_fuse = (content == Content::Block).then(|| root_disk::on_fuse(&call.view, &pool.name, pool.kind)).flatten();
-    let warnings = edit::unlimited(&call, &volume).into_iter().chain(on_fuse);
     let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
     call.propose(Command::Volume(create)).await?;
     let tasks = call.tasks.clone();
     to_the_end(&call, async move { wait::volume::made(&tasks, id, None).await }).await?;
     call.happened("storage-volume-created", url, Some(&project));
-    outcome::warned(outcome::done(), warnings)
+    outcome::warned(outcome::done(), on_fuse)
 }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::{Kind, Place, config, find, notes, tag};
 use crate::call::Call;
 use crate::error::{Error, refuse};
+use crate::migration::incomplete;
 use crate::outcome::{self, Outcome};
 use crate::volume_resource::url;
 use crate::{spec, wait};
@@ -60,11 +61,13 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     let kept_size = keep_size(&volume, &mut changed);
     let is_resized = changed.size() != volume.size();
     let counts_more = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&changed.config);
+    if is_resized {
+        check_enforced(&call, &changed)?;
+    }
     if is_resized || counts_more {
         has_space(&call, &changed).await?;
     }
     can_reserve(&call, &volume, &changed).await?;
-    let warning = unlimited(&call, &changed).filter(|_| is_resized).or(kept_size);
     let update = VolumeCommand::Update {
         id: volume.id,
         expect: call.bound_to(volume.generation),
@@ -73,7 +76,7 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     };
     call.propose(Command::Volume(update)).await?;
     call.happened("storage-volume-updated", url(&volume), Some(&volume.project));
-    outcome::warned(outcome::done(), warning)
+    outcome::warned(outcome::done(), kept_size)
 }
 
 /// Keeps the size of a disk whose `size` is unset, and returns a warning. It would grow to the default, and never shrink again.
@@ -85,12 +88,29 @@ fn keep_size(present: &CustomVolume, wanted: &mut CustomVolume) -> Option<String
     Some(format!("storage volume {} keeps its size of {size}: a disk always has one", present.name))
 }
 
-/// Returns a warning if nothing keeps the files of a volume within its size.
-pub(crate) fn unlimited(call: &Call, volume: &CustomVolume) -> Option<String> {
+/// Whether nothing keeps the files of a volume of this member within its size.
+pub(super) fn is_unenforced(call: &Call, volume: &CustomVolume) -> bool {
     let has_limit = volume.content == Content::Files && volume.size().is_some();
-    let is_ignored = has_limit && volume.owner == call.me() && !call.ports.volumes.limits_files(&volume.pool);
-    is_ignored.then(|| {
-        let (name, pool) = (&volume.name, &volume.pool);
+    has_limit && volume.owner == call.me() && !call.ports.volumes.limits_files(&volume.pool)
+}
+
+/// Refuses a size that would limit nothing.
+pub(super) fn check_enforced(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
+    if !is_unenforced(call, volume) {
+        return Ok(());
+    }
+    let why = format!(
+        "pool {} cannot limit files on this member: unset the key, use a ZFS or Btrfs pool, or mount the pool's file \
+         system with prjquota",
+        volume.pool
+    );
+    Err(Error::invalid(format!("config.{SIZE}"), why))
+}
+
+/// Returns a warning for a copy or a restored volume that has brought such a size along.
+pub(crate) fn unlimited(call: &Call, volume: &CustomVolume) -> Option<String> {
+    let CustomVolume { name, pool, .. } = volume;
+    is_unenforced(call, volume).then(|| {
         format!("the size of storage volume {name} is not enforced: pool {pool} cannot limit files on this member")
     })
 }
@@ -162,6 +182,7 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     let volume = find::custom(&call, &place)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
     released(&call, &volume).await?;
+    incomplete::check_deletion(&call, volume.id)?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
         .map_err(|error| with_users(&call, volume.id, error))?;

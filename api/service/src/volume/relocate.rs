@@ -1,12 +1,13 @@
 //! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices follow a move.
 
 use basalt_model::command::VolumeCommand;
+use basalt_model::pool::PoolKind;
 use basalt_model::volume::{CopyOf, CustomVolume, JobRecord, Origin, Stage};
 use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
 use basalt_types::volume::Change;
 use serde_json::Map;
 
-use super::{Place, copy, find, migrate, owner};
+use super::{Place, copy, edit, find, migrate, owner};
 use crate::call::Call;
 use crate::error::{Error, refuse};
 use crate::outcome::{self, Outcome};
@@ -42,6 +43,12 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         return rename(&call, volume, name).await;
     }
     let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };
+    let is_to_directories = call.view.pools.get(&moved.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
+    if is_to_directories && moved.pool != volume.pool && moved.size().is_some() && call.view.online(owner) {
+        // Only that member knows whether its file system has quotas.
+        call.on(owner)?;
+        edit::check_enforced(&call, &moved)?;
+    }
     relocate(call, volume, moved).await
 }
 

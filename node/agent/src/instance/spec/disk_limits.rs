@@ -41,7 +41,7 @@ pub(super) fn by_disk(
         }
         let parsed = device::parse(&properties).ok();
         let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
-        // The kernel does not know for whom ZFS reads and writes. Users are warned when they set the limit.
+        // The kernel does not know for whom ZFS reads and writes. Only saved data brings such a limit along.
         if pool.is_some_and(|pool| pool.kind == PoolKind::Zfs) {
             continue;
         }

@@ -1,0 +1,108 @@
+//! Limits that the pool of a container's disk cannot enforce: a root `size` in plain directories, and a speed on ZFS.
+//!
+//! A request that brings one about is refused. A profile may have them, as they hold for VMs. An instance that has one
+//! keeps it, also in its copies and backups: it takes effect after a move to another pool.
+
+use basalt_model::device::{self, Device};
+use basalt_model::instance::{Instance, Kind, Spec};
+use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, SIZE};
+use basalt_model::pool::PoolKind;
+use basalt_model::profile::Profile;
+use basalt_model::{ClusterState, PoolName, ProjectName};
+
+use crate::error::Error;
+
+#[derive(Debug, PartialEq, Eq)]
+struct Limit {
+    device: String,
+    key: &'static str,
+    value: String,
+    pool: PoolName,
+}
+
+impl Limit {
+    fn field(&self) -> String {
+        format!("devices.{}.{}", self.device, self.key)
+    }
+
+    fn reason(&self) -> String {
+        let pool = &self.pool;
+        if self.key == SIZE.name() {
+            format!("the dir pool {pool} cannot limit the size of a container: use a ZFS or Btrfs pool")
+        } else {
+            format!("the ZFS pool {pool} cannot limit the I/O of a container: use a Btrfs or dir pool")
+        }
+    }
+}
+
+fn find(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Limit> {
+    if spec.kind != Kind::Container {
+        return Vec::new();
+    }
+    let mut limits = Vec::new();
+    for (name, properties) in state.configured_devices(project, spec) {
+        let (pool, is_root) = match device::parse(&properties) {
+            Ok(Device::Root(root)) => (root.pool, true),
+            Ok(Device::Volume(disk)) => (disk.pool, false),
+            Ok(_) | Err(_) => continue,
+        };
+        let keys: &[&'static str] = match state.pools.get(&pool).map(|pool| pool.kind) {
+            Some(PoolKind::Dir) if is_root && SIZE.of(&properties).is_some_and(|size| size > 0) => &[SIZE.name()],
+            Some(PoolKind::Zfs) => &[LIMITS_MAX.name(), LIMITS_READ.name(), LIMITS_WRITE.name()],
+            Some(_) | None => &[],
+        };
+        for &key in keys {
+            if let Some(value) = properties.get(key) {
+                limits.push(Limit { device: name.clone(), key, value: value.clone(), pool: pool.clone() });
+            }
+        }
+    }
+    limits
+}
+
+fn first_new(before: &[Limit], after: Vec<Limit>) -> Option<Limit> {
+    after.into_iter().find(|limit| !before.contains(limit))
+}
+
+/// Checks an instance that is new, or that is a change or a copy of `former`.
+///
+/// # Errors
+/// Names a limit that `former` does not have.
+pub(super) fn check(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    former: Option<&Instance>,
+) -> Result<(), Error> {
+    let before = former.map(|former| find(state, &former.project, &former.spec)).unwrap_or_default();
+    let Some(limit) = first_new(&before, find(state, project, spec)) else { return Ok(()) };
+    let Limit { device, key, .. } = &limit;
+    let why =
+        format!("{}, or unset the key (`--device {device},{key}=` overrides a profile or a source)", limit.reason());
+    Err(Error::invalid(limit.field(), why))
+}
+
+/// Checks the containers that use a profile, which becomes `changed`. `sees` indicates whether the caller may see those
+/// in a project.
+///
+/// # Errors
+/// Names a limit, and the first container that would newly have it.
+pub fn check_users(state: &ClusterState, changed: &Profile, sees: impl Fn(&ProjectName) -> bool) -> Result<(), Error> {
+    let mut after = state.clone();
+    after.profiles.insert((changed.project.clone(), changed.name.clone()), changed.clone());
+    for user in state.profile_users(&changed.project, &changed.name) {
+        let before = find(state, &user.project, &user.spec);
+        if let Some(limit) = first_new(&before, find(&after, &user.project, &user.spec)) {
+            let whose = if sees(&user.project) { format!("container {}", user.name) } else { "a container".to_owned() };
+            let why = format!("{whose} uses this profile, and {}, or set the key on the VMs alone", limit.reason());
+            return Err(Error::invalid(limit.field(), why));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a warning for a copy or a restored instance that has brought such a limit along.
+pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
+    let limit = find(state, project, spec).into_iter().next()?;
+    Some(format!("{} is kept, but not enforced, because {}", limit.field(), limit.reason()))
+}
