@@ -40,12 +40,13 @@ impl Space {
     }
 
     /// Checks that `bytes` more can be written without using the reserve.
-    pub(crate) fn check(self, place: &str, bytes: u64) -> Result<(), Error> {
+    pub fn check(self, place: &str, bytes: u64) -> Result<(), Error> {
         if self.total.saturating_sub(self.used) >= self.reserve().saturating_add(bytes) {
             return Ok(());
         }
         let reserve = self.reserve() >> 20;
-        let step = format!("must leave {reserve}MiB free: delete unused images or volumes, or enlarge the disk");
+        let step =
+            format!("must leave {reserve}MiB free: delete unused images, snapshots or volumes, or enlarge the disk");
         Err(Error::io(place, step, io::ErrorKind::StorageFull))
     }
 }

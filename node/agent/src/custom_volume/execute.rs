@@ -13,7 +13,7 @@ use basalt_storage::Store;
 
 use super::belongs;
 use super::steps::HostStep;
-use crate::volume::execute::{copy, remove_snapshot, run_job, snapshot_size, take_snapshot};
+use crate::volume::execute::{check_reserve, copy, remove_snapshot, run_job, snapshot_size, take_snapshot};
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
@@ -99,6 +99,7 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
 /// Takes a snapshot. If the pool copies the volume, the guests that write to it are paused: otherwise a disk contains a corrupt
 /// file system, and files are from different moments.
 async fn take(agent: &Arc<Agent>, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
+    check_reserve(&agent.ctx, volume, snapshot).await?;
     let is_copied = volume.pool().is_some_and(|pool| match volume.content() {
         Content::Block => !pool.kind.copies_at_once(),
         // A shared pool freezes the file system itself.

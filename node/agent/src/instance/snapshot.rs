@@ -8,7 +8,7 @@ use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 
 use crate::Context;
-use crate::volume::execute::{store, take_snapshot};
+use crate::volume::execute::{check_reserve, store, take_snapshot};
 
 /// Takes a snapshot while the file systems of the guest are frozen, if it can do that, and records whether they were.
 pub(super) async fn quiesced(
@@ -44,6 +44,7 @@ pub(super) async fn of_start(ctx: &Context, view: &StateView, instance: &Instanc
     let Some(create) = snapshot_schedule::at_start(view, instance, ctx.clock.now()) else { return Ok(()) };
     let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create else { return Ok(()) };
     ctx.cluster.propose(create).await?;
+    check_reserve(ctx, Volume::root(&ctx.cluster.view(), instance), id).await?;
     take_snapshot(ctx, Volume::root(view, instance), id).await
 }
 

@@ -5,6 +5,7 @@ use basalt_model::instance::Instance;
 use basalt_model::volume::{Content, CopyOf, Record, Stage, Volume, Work};
 use basalt_model::{ClusterState, PoolName, SnapshotId, Timestamp, VolumeId, snapshot};
 use basalt_pools::layout;
+use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{Source, bring, standby};
@@ -26,6 +27,17 @@ pub(crate) fn store(ctx: &Context, volume: Volume<'_>) -> Result<Store, StepErro
 /// Takes a snapshot. The caller must hold the volume's lock.
 pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
     Ok(store(ctx, volume)?.snapshots.take(volume.id, id).await?)
+}
+
+/// Refuses a snapshot of `snapshots.schedule` once the pool is down to its reserve: nobody watches a schedule, and a full
+/// pool stops all guests in it. Other snapshots may be needed to move data away.
+pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
+    let requested = volume.state.snapshot((volume.id, id));
+    if requested.is_none_or(|found| snapshot_schedule::id(volume.id, found.created_at) != id) {
+        return Ok(());
+    }
+    let space = store(ctx, volume)?.volumes.space().await?;
+    Ok(space.check(&format!("storage pool {}", pool(volume)?), 0)?)
 }
 
 /// Returns the size of a snapshot in bytes, or 0 if it is unknown. That of a backup is never shown.

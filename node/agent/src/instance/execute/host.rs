@@ -146,6 +146,7 @@ async fn take_snapshot(
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
     let (ctx, migration) = (&agent.ctx, agent.for_migration());
+    volume::check_reserve(ctx, Volume::root(view, instance), snapshot).await?;
     let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
     let is_copied = instance.spec.kind == Kind::Container
         && Volume::root(view, instance).pool().is_some_and(|pool| pool.kind == PoolKind::Dir);
@@ -378,7 +379,7 @@ async fn rule(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     let now = ctx.cluster.view();
     let Some(instance) = now.instances.get(&id) else { return Ok(()) };
     ctx.networks.admit(ctx, &now, instance).await?;
-    ctx.networks.hold(&now, instance).await?;
+    ctx.networks.hold(ctx, &now, instance).await?;
     Ok(ctx.networks.guard(ctx, &now, instance).await?)
 }
 
