@@ -32,7 +32,8 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     found.config.retain(|key, _| !key.starts_with(VOLATILE) || key == BASE_IMAGE);
     found.ephemeral |= args.ephemeral;
     let how = Source {
-        instance_only: args.instance_only,
+        // A snapshot has no snapshots, which must not make a refresh delete those of the copy.
+        instance_only: args.instance_only || snapshot.is_some(),
         refresh: args.refresh,
         refresh_exclude_older: args.refresh_exclude_older,
         ..Source::default()
