@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 mod bridges;
 mod hotplug;
 mod life;
+mod power_cut;
 mod proxy;
 mod span;
 mod surroundings;

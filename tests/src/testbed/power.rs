@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -12,6 +12,24 @@ use super::{Node, sweep};
 use crate::{host, wait};
 
 impl Node {
+    /// Gives the node's programs a new ID of the host's boot. Call this while the agent is down.
+    ///
+    /// # Errors
+    /// If the host refuses.
+    pub fn change_boot_id(&self) -> Result<()> {
+        // These mounts stay in the node's namespace. Containers can mount their own `/proc` only while one is uncovered.
+        const SCRIPT: &str = "id=$(mktemp $0/id.XXXXXX)
+            mountpoint -q $0/proc || mount -t proc proc $0/proc
+            cat /proc/sys/kernel/random/uuid > $id
+            chmod 444 $id
+            mount --bind $id /proc/sys/kernel/random/boot_id";
+        let directory = self.dir.with_extension("boot");
+        std::fs::create_dir_all(directory.join("proc"))?;
+        let output = self.inside(Path::new("sh")).args(["-ec", SCRIPT]).arg(directory).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    }
+
     /// Kills the agent, all that it has started, and the guests. The node's namespaces and files stay.
     ///
     /// # Errors
