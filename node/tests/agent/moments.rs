@@ -40,6 +40,7 @@ async fn while_counting<T>(node: &Node, id: InstanceId, root: &Path, work: impl 
                 let files = (0..COUNTERS).map(|number| root.join(format!("{number}/counter")));
                 files.for_each(|file| std::fs::write(file, counter.to_string()).unwrap());
             }
+            // The guest's rate of writing.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -100,7 +101,12 @@ async fn the_moments_for_a_standby_copy_share_their_unchanged_files() {
     let sender = node.sender();
     let store = sender.pools.get(&PoolName::new("default").unwrap()).unwrap();
     // Files count as unchanged only if they are older than the last tick of the clock.
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    let clock = || {
+        let created = tempfile::tempfile_in(node.dir.path()).unwrap().metadata().unwrap();
+        (created.ctime(), created.ctime_nsec())
+    };
+    let written_at = clock();
+    soon(|| clock() > written_at).await;
     let mut versions = BTreeSet::new();
     for _ in 0..2 {
         let take = sender.take_moment(&store, id.into(), Recurrence::Regular);

@@ -339,12 +339,23 @@ fn soften(directory: &Node) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{MetadataExt, symlink};
-    use std::time::Duration;
 
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+
+    /// Waits until the clock of a directory's file system has advanced: only older files can count as unchanged.
+    fn await_clock_tick(directory: &Path) {
+        let now = || {
+            let created = tempfile::tempfile_in(directory).unwrap().metadata().unwrap();
+            (created.ctime(), created.ctime_nsec())
+        };
+        let before = now();
+        while now() == before {
+            std::thread::yield_now();
+        }
+    }
 
     /// Describes every entry. Names of one file have the same first name.
     fn describe(root: &Path) -> Vec<String> {
@@ -403,8 +414,7 @@ mod tests {
                 scope.spawn(|| (0..100).for_each(|_| change(source.path(), &mut random)));
                 update(&mut mirror, source.path(), target.path(), Writers::Running);
             });
-            // Lets the clock of the file system advance, so that entries count as unchanged.
-            std::thread::sleep(Duration::from_millis(5));
+            await_clock_tick(target.path());
             update(&mut mirror, source.path(), target.path(), Writers::Running);
             (0..10).for_each(|_| change(source.path(), &mut random));
             update(&mut mirror, source.path(), target.path(), Writers::Paused);
@@ -421,7 +431,7 @@ mod tests {
             std::fs::write(source.path().join(name), "one").unwrap();
         }
         std::fs::hard_link(source.path().join("same"), source.path().join("old/link")).unwrap();
-        std::thread::sleep(Duration::from_millis(20));
+        await_clock_tick(target.path());
         let mut mirror = Mirror::default();
         update(&mut mirror, source.path(), target.path(), Writers::Running);
         let inode = |name: &str| std::fs::metadata(target.path().join(name)).unwrap().ino();
