@@ -4,6 +4,10 @@
 
 mod bases;
 mod imports;
+mod independence;
+mod interrupted;
+mod refreshes;
+mod schedules;
 mod tenants;
 
 use std::path::Path;
@@ -77,6 +81,10 @@ fn reflinked_files_come_back_beyond_their_limit() {
     run(node, "backup run nas c default/v");
     run(node, &format!("export c {dir}/c.tar --compression none"));
     run(node, &format!("storage volume export default v {dir}/v.tar --compression none"));
+    for file in ["c.tar", "v.tar"] {
+        let metadata = std::fs::metadata(format!("{dir}/{file}")).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&metadata) & 0o777, 0o600, "{file}");
+    }
     for (line, get) in [
         ("backup restore nas c c1".to_owned(), "config device get c1 root size"),
         (format!("import {dir}/c.tar c2"), "config device get c2 root size"),
@@ -111,6 +119,16 @@ fn reflinked_files_come_back_beyond_their_limit() {
     run(node, "backup run nas db");
     assert!(stderr(node, "backup restore nas db old", true).contains("raised from 32MiB to "));
     assert!(size(node, "storage volume get default old-v size") > 40 * MIB);
+
+    // A restore into another kind of pool says what has become of subvolumes.
+    run(node, "create docker --empty");
+    std::fs::write(bed.dir().join("engine"), "").unwrap();
+    run(node, &format!("file push {dir}/engine docker/engine"));
+    with_files(node, "engine", "btrfs subvolume create $0.layer");
+    run(node, "backup run nas docker");
+    run(node, "storage create plain dir");
+    let reported = stderr(node, "backup restore nas docker flat --storage plain", true);
+    assert!(reported.contains("1 Btrfs subvolumes were restored as plain directories"), "{reported}");
 }
 
 #[test]

@@ -139,7 +139,8 @@ impl VolumeCopies {
         self.assume(&Command::Volume(create)).map_err(|error| failed(source, &error))?;
         let ready = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
         self.assume(&Command::Volume(ready))?;
-        self.warnings.push(format!("storage volume {}/{} is being copied to {pool}/{name}", source.pool, source.name));
+        self.warnings
+            .push(format!("the copy of storage volume {}/{} is named {pool}/{name}", source.pool, source.name));
         self.volumes.push(NewVolume { source: source.id, record: record.clone(), snapshots });
         Ok(record)
     }
