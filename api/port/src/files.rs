@@ -186,6 +186,11 @@ pub trait Files: Send + Sync {
     async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError>;
     /// Returns the target of a link.
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError>;
+    /// Has the guest make `replacement` durable, and give it the extended attributes of `existing`. Returns whether a rename
+    /// would then change only the content, which is not the case for a file with hard links.
+    async fn prepare_replacement(&self, _tree: Tree, _existing: &Path, _replacement: &Path) -> bool {
+        false
+    }
 }
 
 /// Bidirectional byte stream.

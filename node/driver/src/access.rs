@@ -87,6 +87,10 @@ pub trait GuestFiles: Send + Sync {
 
     /// Has the file systems of the guest write everything to its disks, and freezes them. `None` if the guest cannot do that.
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>>;
+
+    /// Has the guest make the file `replacement` durable, and give it the extended attributes of `existing`. Returns whether a
+    /// rename would then change only the content.
+    async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool;
 }
 
 /// Frozen file systems of a guest. Unless thawed explicitly, they thaw automatically after a while.

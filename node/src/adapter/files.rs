@@ -132,4 +132,17 @@ impl Files for AllFiles {
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         self.of(tree, path)?.readlink(tree, path).await
     }
+
+    async fn prepare_replacement(&self, tree: Tree, existing: &Path, replacement: &Path) -> bool {
+        let Tree::Instance(id) = tree else { return false };
+        let view = self.containers.cluster.view();
+        let driver = view.instances.get(&id).and_then(|instance| self.containers.drivers.of(instance));
+        let Some(files) = driver.and_then(|driver| driver.files()) else { return false };
+        let root = Path::new("/");
+        match (root.join(existing).to_str(), root.join(replacement).to_str()) {
+            (Some(existing), Some(replacement)) => files.prepare_replacement(id, existing, replacement).await,
+            // The agent takes the arguments of a command as text.
+            (None, _) | (_, None) => false,
+        }
+    }
 }

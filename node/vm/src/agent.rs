@@ -25,6 +25,7 @@ mod keys;
 mod port;
 mod pump;
 mod quiesce;
+mod replacement;
 mod report;
 mod script;
 mod share;

@@ -228,10 +228,11 @@ fn files(bed: &Bed) {
 /// Checks that the firmware enforces Secure Boot, and that Linux finds Microsoft's old and new certificates in its variables.
 fn has_secure_boot(bed: &Bed) {
     let script = "mkdir /run/efi; modprobe efivarfs; mount -t efivarfs efivarfs /run/efi; cd /run/efi
-        echo enforced $(od -An -tu1 -j4 SecureBoot-8*) $(strings KEK-8* | grep -o 'KEK.*CA 20..') $(grep Microsoft /proc/keys)";
+        echo enforced $(od -An -tu1 SecureBoot-8*) $(strings KEK-8* | grep -o 'KEK.*CA 20..') $(grep Microsoft /proc/keys)";
     let found = guest(bed, script);
     for expected in [
-        "enforced 1 ",
+        // Four bytes of attributes, and the value.
+        "enforced 6 0 0 0 1 ",
         "KEK CA 2011",
         "KEK 2K CA 2023",
         "Microsoft Corporation UEFI CA 2011",

@@ -103,11 +103,13 @@ impl Upload {
             }
             return renamed.map(|()| Arc::clone(&self.temporary));
         };
-        let is_replaceable = !self.options.append && existing.is_plain().await && self.temporary.is_plain().await;
+        let is_replaceable = !self.options.append && self.prepare_replacement(&**existing).await;
         if is_replaceable && self.replace(&**existing, set).await.is_ok() {
             return Ok(Arc::clone(&self.temporary));
         }
         self.copy_into(&**existing).await?;
+        // Before the complete copy is removed. The agents in VMs do not support this request.
+        let _ = existing.sync().await;
         self.discard().await;
         // Set last, since writing clears set-uid bits.
         if set != SetAttributes::default() {
@@ -123,14 +125,21 @@ impl Upload {
         self.temporary.set_attributes(SetAttributes { uid: set.uid, gid: set.gid, ..SetAttributes::default() }).await
     }
 
+    /// Makes the new content durable: otherwise a power cut could leave neither content. Returns whether the temporary file
+    /// can take the place of the existing one.
+    async fn prepare_replacement(&self, existing: &dyn OpenFile) -> bool {
+        if self.files.prepare_replacement(self.tree, &self.path, &self.temporary_path).await {
+            return true;
+        }
+        self.temporary.sync().await.is_ok() && existing.is_plain().await && self.temporary.is_plain().await
+    }
+
     async fn replace(&self, existing: &dyn OpenFile, set: SetAttributes) -> Result<(), FileError> {
         let old = existing.attributes().await?;
         // These come before `set`, so that a new owner clears the set-uid bits, as it would on the old file.
         let kept =
             SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
         self.temporary.set_attributes(kept).await?;
-        // Otherwise a power cut could leave the name with neither content.
-        self.temporary.sync().await?;
         self.rename(set).await
     }
 

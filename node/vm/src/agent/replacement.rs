@@ -1,0 +1,60 @@
+//! Prepares an uploaded file to replace another by a rename. SFTP can neither sync a file, nor show its hard links and extended
+//! attributes, so a script in the guest does that.
+
+use std::time::Duration;
+
+use super::{Agent, run_script};
+
+/// The guest may have to write the whole file to its disk.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// Its arguments are the absolute paths of the existing file and its replacement. Only the `cp` of GNU can copy ACLs and
+/// labels without the content. Elsewhere, it fails if the guest's tools show any.
+const SCRIPT: &str = r#"
+sync "$2" 2>/dev/null || sync
+[ "$(stat -c %h "$1")" = 1 ] || exit
+case $(cp --version 2>/dev/null) in
+*"GNU coreutils"*)
+    kept=mode,ownership,xattr
+    [ ! -e /sys/fs/selinux/enforce ] || kept=$kept,context
+    cp --attributes-only --preserve=$kept "$1" "$2"
+    ;;
+*)
+    [ ! -e /sys/fs/selinux/enforce ] && [ -z "$(getfacl -s "$1" "$2" 2>/dev/null; getfattr -m - "$1" "$2" 2>/dev/null)" ]
+    ;;
+esac
+"#;
+
+impl Agent {
+    /// Makes `replacement` durable, and gives it the extended attributes of `existing`. Returns whether a rename would then change
+    /// only the content.
+    pub async fn prepare_replacement(&self, existing: &str, replacement: &str) -> bool {
+        matches!(run_script(self, SCRIPT, &[existing, replacement], TIMEOUT).await, Ok(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_runtime::{CommandRunner, HostRunner, Invocation};
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_replacement_gets_the_attributes_of_a_file_with_one_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let existing = directory.path().join("existing $file");
+        let replacement = directory.path().join("replacement");
+        std::fs::write(&existing, "old").unwrap();
+        std::fs::write(&replacement, "new").unwrap();
+        setxattr(&existing, "user.label", b"kept", XattrFlags::empty()).unwrap();
+        let arguments = ["-c", SCRIPT, "sh", existing.to_str().unwrap(), replacement.to_str().unwrap()];
+        HostRunner.run(Invocation::new("sh").args(arguments)).await.unwrap();
+        let mut label = [0_u8; 4];
+        getxattr(&replacement, "user.label", &mut label[..]).unwrap();
+        assert_eq!(&label, b"kept");
+        assert_eq!(std::fs::read_to_string(&replacement).unwrap(), "new");
+
+        std::fs::hard_link(&existing, directory.path().join("twin")).unwrap();
+        assert!(HostRunner.run(Invocation::new("sh").args(arguments)).await.is_err());
+    }
+}
