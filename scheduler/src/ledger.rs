@@ -9,7 +9,7 @@ use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
 
 use crate::layers::Profiles;
-use crate::request::{memory, stem, wants};
+use crate::request::{memory, stem, wants, with_retained};
 
 /// Sums that are kept from one call to the next. Any state may follow any other: they only save time.
 #[derive(Debug, Default)]
@@ -98,7 +98,7 @@ impl Sums {
                 continue;
             }
             promised.instances += sign;
-            match memory(instance.spec.kind, &layers) {
+            match with_retained(memory(instance.spec.kind, &layers), instance) {
                 Some(wanted) => {
                     let bytes = sign * i128::from(wanted.on_host(member.announced.memory));
                     promised.memory += bytes;

@@ -102,12 +102,14 @@ impl Request {
 
     /// Adds what a VM needs of a target to keep running.
     pub(crate) fn live(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
+        let memory = with_retained(self.memory, instance);
         if self.kind != Kind::VirtualMachine || self.micro {
-            return self;
+            return Request { memory, ..self };
         }
         let owner = instance.placement.moving().map(|moving| moving.from).or(self.owner);
         let emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
-        Request { emulated, cpu_model: CpuModel::recorded(&instance.spec.config), may_restart, ..self }
+        let cpu_model = CpuModel::recorded(&instance.spec.config);
+        Request { emulated, cpu_model, may_restart, memory, ..self }
     }
 
     /// Adds the storage volumes that the instance takes along.
@@ -128,6 +130,14 @@ pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
         Kind::VirtualMachine => Some(Memory::Bytes(VM_MEMORY)),
     };
     instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(usual)
+}
+
+/// Returns the memory that the guest can occupy: a running VM keeps the size that it had before its `limit` was lowered.
+pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Option<Memory> {
+    match (limit, instance.pending.retained) {
+        (Some(Memory::Bytes(bytes)), Some(retained)) => Some(Memory::Bytes(bytes.max(retained.memory))),
+        (Some(_) | None, _) => limit,
+    }
 }
 
 /// Whether an instance is a virtual machine that has this key set. Containers ignore it in their profiles.

@@ -353,7 +353,7 @@ pub struct PendingWork {
     /// Level 10: why the leader chose the destination of the move in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chosen: Option<String>,
-    /// Level 11: what the running guest counts for in quotas, after its limits were lowered.
+    /// Level 11: what the running guest counts for in quotas and on its member, after its limits were lowered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<Retained>,
 }

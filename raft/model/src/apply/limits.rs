@@ -2,20 +2,28 @@
 
 use super::Outcome;
 use crate::change::Scope;
+use crate::instance::Instance;
+use crate::level::LEVEL_11;
 use crate::project::Project;
 use crate::{ClusterState, quota, restriction};
 
 /// Records what running virtual machines retain, if a change from `before` has lowered their limits.
 pub(super) fn record_retained(before: &ClusterState, state: &mut ClusterState, scope: &Scope) {
-    let projects: Vec<&Project> = match scope {
-        Scope::One(name) => state.projects.get(name).into_iter().collect(),
-        Scope::Profiles(of) => {
-            state.projects.values().filter(|project| state.profile_project(&project.name) == *of).collect()
+    if state.feature_level < LEVEL_11 {
+        return;
+    }
+    let is_changed = |instance: &&Instance| before.instances.get(&instance.id) != Some(*instance);
+    let candidates: Vec<&Instance> = match scope {
+        // This only saves time. Whether the changes are known differs between replicas.
+        Scope::One(_) if let Some(touched) = state.instances.changed_since(&before.instances) => {
+            touched.iter().filter_map(|id| state.instances.get(id)).filter(is_changed).collect()
         }
+        Scope::One(_) => state.instances.values().filter(is_changed).collect(),
+        Scope::Profiles(_) => state.instances.values().collect(),
         Scope::Nothing | Scope::Recovered(_) | Scope::Stored(_) => return,
     };
-    let lowered: Vec<_> =
-        projects.into_iter().flat_map(|project| quota::newly_retained(before, state, project)).collect();
+    let newly_retained = |instance: &Instance| Some((instance.id, quota::newly_retained(before, state, instance)?));
+    let lowered: Vec<_> = candidates.into_iter().filter_map(newly_retained).collect();
     for (id, retained) in lowered {
         if let Some(mut instance) = state.instances.get_mut(&id) {
             instance.pending.retained = Some(retained);

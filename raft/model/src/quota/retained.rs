@@ -1,10 +1,9 @@
 //! Counts the memory and the CPUs that running virtual machines keep after their limits were lowered.
 
 use super::{Demand, Resource, demand, instances};
-use crate::instance::{Instance, Kind, Phase, Retained};
-use crate::level::LEVEL_11;
+use crate::ClusterState;
+use crate::instance::{Instance, Kind, Phase, Retained, VM_MEMORY};
 use crate::project::Project;
-use crate::{ClusterState, InstanceId};
 
 /// Returns how much of a resource the guest of an instance retains.
 pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
@@ -15,22 +14,11 @@ pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
     }
 }
 
-/// Returns the virtual machines of a project whose limits were lowered since `before`, with what they retain.
-pub(crate) fn newly_retained(
-    before: &ClusterState,
-    state: &ClusterState,
-    project: &Project,
-) -> Vec<(InstanceId, Retained)> {
-    let is_limited =
-        [Resource::Memory, Resource::Cpu].iter().any(|resource| project.config.contains_key(&resource.key()));
-    if state.feature_level < LEVEL_11 || !is_limited {
-        return Vec::new();
+/// Returns what an instance retains, if it is a virtual machine whose limits were lowered since `before`.
+pub(crate) fn newly_retained(before: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
+    if instance.spec.kind != Kind::VirtualMachine {
+        return None;
     }
-    let machines = instances(state, &project.name).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
-    machines.filter_map(|instance| Some((instance.id, after_change(before, state, instance)?))).collect()
-}
-
-fn after_change(before: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
     // A failed request says nothing about the guest.
     let may_have_guest = |earlier: &&Instance| earlier.may_run() || earlier.phase() == Some(Phase::Failed);
     let earlier = before.instances.get(&instance.id).filter(may_have_guest)?;
@@ -45,6 +33,7 @@ fn after_change(before: &ClusterState, state: &ClusterState, instance: &Instance
 fn declared(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
     match demand(state, instance, resource) {
         Demand::Of(amount) => amount,
+        Demand::Unset if *resource == Resource::Memory => VM_MEMORY,
         Demand::Unset | Demand::Relative(_) => 0,
     }
 }
