@@ -22,7 +22,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
         Some(LiveStage::Stopping) => {}
         // While the VM is sent, its task leaves it alone: see `vm`.
         Some(LiveStage::Paused) => {
-            abort(ctx, OutgoingId { id, target_epoch }, "this member was restarted while sending the VM").await;
+            abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
         }
         // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.

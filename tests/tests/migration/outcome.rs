@@ -37,7 +37,12 @@ impl<'a> Outcome<'a> {
             Ok(_) => (true, "success".to_owned()),
             Err(why) => {
                 let why = format!("{why:#}");
-                (has_moved(&why)?, why)
+                let has_moved = has_moved(&why)?;
+                let owner = &owners[usize::from(has_moved)].name;
+                let names_owner =
+                    [format!(" on {owner}"), format!("moved to {owner}")].iter().any(|text| why.contains(text));
+                ensure!(names_owner, "it does not name {owner}: {why}");
+                (has_moved, why)
             }
         };
         Ok(Outcome { subject, owners, asked, has_moved, reported, killed })
@@ -81,7 +86,7 @@ impl<'a> Outcome<'a> {
 
 /// Whether the instance is on the target, according to an error.
 fn has_moved(why: &str) -> Result<bool> {
-    let has_moved = ["was moved, but does not run there", "which hosts instance"].iter().any(|text| why.contains(text));
+    let has_moved = ["was moved, but does not run there", "was moved to"].iter().any(|text| why.contains(text));
     let has_stayed = why.contains("Failed moving instance");
     ensure!(has_moved != has_stayed, "it does not say where the instance is: {why}");
     Ok(has_moved)

@@ -1,6 +1,7 @@
 //! `basalt copy` and `basalt move`.
 
 mod between;
+mod interrupted;
 
 use std::time::Duration;
 
@@ -217,7 +218,10 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
         return cluster::plan::show(client.plan_move(&args.name, &wanted).await?, args.format);
     }
     let operation = client.move_instance(&args.name, &wanted).await?;
-    let ended = context.follow(&client, &operation, &format!("Moving {}", args.name)).await?;
+    let ended = match context.follow(&client, &operation, &format!("Moving {}", args.name)).await {
+        Ok(ended) => ended,
+        Err(error) => return Err(interrupted::explain(error, &client, &args.name, &wanted).await),
+    };
     let millis = |key: &str| ended.metadata.as_ref()?.get(key)?.as_u64();
     let parts = || Some([millis("shutdown_ms")?, millis("last_copy_ms")?, millis("start_ms")?]);
     match millis("downtime_ms") {

@@ -35,6 +35,15 @@ fn a_plan_moves_nothing() {
 }
 
 #[test]
+fn a_move_whose_member_was_restarted_says_where_the_instance_is() {
+    let running = Running::start(true);
+    let failed = running.run(&["move", "adrift", "--target", "node2"]);
+    let said = text(&failed.stderr);
+    assert!(!failed.status.success(), "{said}");
+    assert!(said.contains("adrift is on node2, with the status Running, and the move has ended"), "{said}");
+}
+
+#[test]
 fn a_member_is_fenced_once_its_end_is_confirmed() {
     let running = Running::start(true);
     let planned = running.run(&["cluster", "fence", "node1", "-f", "csv"]);
@@ -43,13 +52,18 @@ fn a_member_is_fenced_once_its_end_is_confirmed() {
     let said = text(&planned.stderr);
     assert!(said.starts_with("Nothing was changed: turn node1 off") && said.contains("--confirm"), "{said}");
     running.server.exit.send_replace(Some(0));
-    let fenced = running.run(&["cluster", "fence", "node1", "--confirm", "-f", "csv"]);
+    let saved = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&saved, running.run(&["cluster", "fence", "node1", "-f", "json"]).stdout).unwrap();
+    let path = saved.path().to_str().unwrap();
+    let fenced = running.run(&["cluster", "fence", "node1", "--confirm", "--from-plan", path, "-f", "csv"]);
+    let (.., confirmed) = running.requests().into_iter().rfind(|(method, ..)| method == "POST").unwrap();
+    assert_eq!(confirmed["plan"][1]["to"], "node2");
     assert_eq!((fenced.status.code(), text(&fenced.stdout)), (Some(0), web.to_owned()));
     assert_eq!(text(&fenced.stderr), "Fenced node1\n");
     let changes = running.requests().into_iter().filter(|(method, ..)| method == "POST");
     let changes: Vec<_> = changes.map(|(_, path, body)| (path, body["action"].clone())).collect();
     let sent = |what: &str| (format!("/1.0/cluster/members/node1/{what}"), json!("fence"));
-    assert_eq!(changes, [sent("plan"), sent("state")]);
+    assert_eq!(changes, [sent("plan"), sent("plan"), sent("state")]);
 }
 
 #[test]

@@ -227,6 +227,12 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
             };
             started(json!({"fds": fds}))
         }
+        // Its member is restarted, and then no longer knows the operation.
+        ("POST", "/1.0/instances/adrift") => {
+            let operation = json!({"id": "forgotten", "status": "Running", "status_code": 103});
+            Json(json!({"type": "async", "operation": "/1.0/operations/forgotten", "metadata": operation}))
+                .into_response()
+        }
         ("POST", "/1.0/instances/v1/console") => started(json!({"fds": {"0": "tty", "control": "control"}})),
         ("GET", "/1.0/instances/v1/console") => "a picture".into_response(),
         ("POST", "/1.0/certificates") if body["token"] == true => started(trust_token(&body)),
@@ -340,6 +346,9 @@ fn object(path: &str) -> Option<Value> {
             json!({"name": "imported", "status_code": 102, "expanded_devices": devices})
         }
         "/1.0/instances/imported/snapshots/s1" => json!({"name": "s1"}),
+        "/1.0/instances/adrift" => {
+            json!({"name": "adrift", "status": "Running", "status_code": 103, "location": "node2"})
+        }
         "/1.0/instances/saved" => json!({"name": "saved", "status_code": 102, "stateful": true}),
         "/1.0/instances/brief" => json!({"name": "brief", "status_code": 103, "ephemeral": true}),
         "/1.0/instances/calm-otter" => json!({"name": "calm-otter", "status_code": 102, "ephemeral": true}),

@@ -1,6 +1,6 @@
 //! Waits for root file systems that are moved, rebuilt or restored.
 
-use basalt_model::instance::{Intent, LiveStage, Phase};
+use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase};
 use basalt_model::{Epoch, InstanceId};
 use serde_json::{Map, Value};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ const PROGRESS: &str = "fs_progress";
 /// Waits until a move has ended. Returns metadata on the downtime, if the move was `live`.
 ///
 /// # Errors
-/// The instance was not moved, or is not running on the target.
+/// The instance was not moved, or is not running on the target. The error says where it is, and in which state.
 pub async fn moved(
     tasks: &TaskContext,
     (id, landing): (InstanceId, Epoch),
@@ -29,7 +29,7 @@ pub async fn moved(
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        if let Some(moving) = instance.placement.moving() {
+        if let Some(moving) = instance.placement.moving().filter(|moving| moving.target_epoch == landing) {
             if let Some(stage) = moving.stage().filter(|stage| *stage != LiveStage::Copying) {
                 if !cutover.has_begun() {
                     handle.commit();
@@ -40,28 +40,72 @@ pub async fn moved(
             // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
             return None;
         }
-        let (_, epoch) = instance.placement.owner()?;
+        let (owner, epoch) = instance.placement.owner()?;
+        let member = view.members.get(&owner)?.name.as_str();
+        let has_moved = epoch >= landing;
         cutover.commit(Instant::now());
-        Some(match (epoch >= landing, &instance.pending.move_failed) {
-            (true, _) if live && !instance.settled() => {
-                handle.progress(PROGRESS, "Starting the instance");
-                return lost_owner(view, instance.id).map(Err);
-            }
-            (true, _)
-                if live
-                    && instance.run.intent == Intent::Running
-                    && cutover.has_begun()
-                    && instance.phase() != Some(Phase::Running) =>
-            {
-                let why = instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default();
-                Err(Error::Refused(format!("The instance was moved, but does not run there: {why}")))
-            }
-            (true, _) => Ok(cutover.metadata(Instant::now())),
-            (false, Some(why)) => Err(Error::Refused(format!("Failed moving instance: {why}"))),
-            (false, None) => Err(Error::Refused("Failed moving instance: the move was aborted".into())),
-        })
+        let is_settling = live && !instance.settled();
+        if is_settling && view.online(owner) {
+            handle.progress(PROGRESS, if has_moved { "Starting the instance" } else { "Recovering the instance" });
+            return None;
+        }
+        if !has_moved {
+            return Some(Err(stayed(instance, member, view.online(owner))));
+        }
+        if is_settling {
+            let state = offline_state(instance);
+            return Some(Err(Error::Unavailable(format!(
+                "The instance was moved to {member}, which is offline. {state}"
+            ))));
+        }
+        let is_down = match instance.run.intent {
+            Intent::Running => instance.phase() != Some(Phase::Running),
+            Intent::Frozen => !instance.runs(),
+            Intent::Stopped | Intent::Deleted => false,
+        };
+        if live && cutover.has_begun() && is_down {
+            let why = instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default();
+            let state = state(instance);
+            let text = format!("The instance was moved, but does not run there: {why}. It is {state} on {member}");
+            return Some(Err(Error::Refused(text)));
+        }
+        // A VM that stays paused has no downtime.
+        Some(Ok(if instance.run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
     });
     following(tasks, (handle, PROGRESS), id.into(), moved).await
+}
+
+/// Returns the error for a move that was aborted, which has left the instance on `member`.
+fn stayed(instance: &Instance, member: &str, is_online: bool) -> Error {
+    let why = match instance.pending.move_failed.as_deref() {
+        Some(Move::TARGET_RESTARTED) => "the agent of the target member was restarted",
+        Some(why) => why,
+        None => "the move was aborted",
+    };
+    let whereabouts = if is_online {
+        format!("It is {} on {member}", state(instance))
+    } else {
+        format!("It stays on {member}, which is offline. {}", offline_state(instance))
+    };
+    Error::Refused(format!("Failed moving instance: {why}. {whereabouts}"))
+}
+
+/// Returns the state of the guest that its owner has last reported.
+fn state(instance: &Instance) -> &'static str {
+    match instance.phase() {
+        Some(Phase::Running) => "running",
+        Some(Phase::Frozen) => "paused",
+        Some(Phase::Stopped | Phase::Failed) | None => "stopped",
+    }
+}
+
+/// Says what is known of a guest whose owner is offline.
+fn offline_state(instance: &Instance) -> String {
+    if instance.run.intent == Intent::Running && !instance.settled() {
+        "It may be paused or stopped for the move, and runs again when that member is back".to_owned()
+    } else {
+        format!("It was {} when that member last reported", state(instance))
+    }
 }
 
 /// Waits until the root file system has been rebuilt under `epoch`.

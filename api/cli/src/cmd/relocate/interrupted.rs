@@ -1,0 +1,69 @@
+//! Finds out what became of an instance if the member that served its move has stopped answering. The move does not depend on
+//! that member, unless it is the source or the target.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use basalt_client::{Client, Error};
+use basalt_types::instance::Rename;
+
+/// How long the member may take to answer again, as after a restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Adds the member and the state of the instance to the error of a move whose operation was lost.
+pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, wanted: &Rename) -> anyhow::Error {
+    if !error.downcast_ref().is_some_and(is_lost_contact) {
+        return error;
+    }
+    let client = client.at(None);
+    let look = async {
+        loop {
+            match whereabouts(&client, name, wanted).await {
+                Err(error) if is_lost_contact(&error) => tokio::time::sleep(RETRY_INTERVAL).await,
+                found => return found,
+            }
+        }
+    };
+    let found = match tokio::time::timeout(RESTART_TIMEOUT, look).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(_)) | Err(_) => format!(
+            "The cluster completes the move or leaves {name} on its source: `basalt list` on another member shows its \
+             member and state"
+        ),
+    };
+    anyhow!("lost contact with the member that served the move ({error}). {found}")
+}
+
+fn is_lost_contact(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Forgotten
+            | Error::Connect { .. }
+            | Error::Transport { .. }
+            | Error::Deadline { .. }
+            | Error::Api { code: 503, .. }
+    )
+}
+
+async fn whereabouts(client: &Client, name: &str, wanted: &Rename) -> Result<String, Error> {
+    // First: the instance of a move that ends in between is then shown as it is afterwards.
+    let is_moving = match client.migration(name).await {
+        Ok(_) => true,
+        Err(error) if error.is_not_found() => false,
+        Err(error) => return Err(error),
+    };
+    let instance = match client.instance(name).await {
+        Err(error) if error.is_not_found() => {
+            let project = if wanted.project.is_empty() { client.project() } else { &wanted.project };
+            client.in_project(Some(project)).instance(&wanted.name).await?.value
+        }
+        found => found?.value,
+    };
+    let state = format!("{} is on {}, with the status {}", instance.name, instance.location, instance.status);
+    Ok(if is_moving {
+        format!("{state}, and is still being moved: see `basalt migration list`")
+    } else {
+        format!("{state}, and the move has ended")
+    })
+}
