@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::{Error, InstanceDriver, Lines, Migratable};
-use basalt_model::instance::{Instance, Move, Placement, Spec};
+use basalt_model::instance::{Instance, Move, Placement, Spec, StopMode};
 use basalt_model::keys::cluster::{MIGRATION_CHANNELS, TRANSFER_COMPRESSION};
 use basalt_model::keys::instance::VM_ENGINE;
 use basalt_model::{InstanceId, NodeId};
@@ -119,11 +119,19 @@ pub(super) async fn take_over(
     for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
         lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
     }
-    tokio::select! {
-        received = engine.receive(instance.id, lines) => Ok(received?),
+    let received = tokio::select! {
+        received = engine.receive(instance.id, lines) => received.map_err(StepError::from),
         () = over => Err(StepError::Overtaken),
         () = lost(ctx, moving.from) => Err(StepError::PeerGone("the source member went offline".into())),
+    };
+    // After a failure in the pause, a QEMU with multifd can hang, and every query before its removal would time out.
+    if received.is_err()
+        && let Some(driver) = source_driver
+        && let Err(error) = driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await
+    {
+        tracing::warn!(instance = %instance.name, %error, "cannot kill the VM that was not received");
     }
+    received
 }
 
 /// Waits until a member is offline. If its host has lost its power, nothing else ends the connections to it.
