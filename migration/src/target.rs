@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Instance, Kind, Live, LiveStage, Move};
+use basalt_model::instance::{Instance, Intent, Kind, Live, LiveStage, Move};
 use basalt_model::{Command, InstanceId, PoolName, ProposeError, Rejected, StateView};
 use basalt_pools::layout;
 use basalt_port::transfer::Rounds;
@@ -95,7 +95,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let ctx = agent.migration();
     match moving.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
-        Some(LiveStage::Paused) => return Err("this member was restarted while receiving the VM".into()),
+        Some(LiveStage::Paused) => return Err("the agent of the target member was restarted".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
     let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
@@ -322,7 +322,10 @@ impl IncomingVolume<'_> {
             while self.stage() == Some(LiveStage::Copying) {
                 view = ctx.cluster.changed_since(view.version).await;
             }
-            self.ctx.downtimes.begin(id);
+            // A VM that stays paused has no downtime.
+            if view.instances.get(&id).is_some_and(|instance| instance.run.intent != Intent::Frozen) {
+                self.ctx.downtimes.begin(id);
+            }
             if self.stage().is_some_and(LiveStage::rests) {
                 vm::keep_packets(ctx, id).await;
             }

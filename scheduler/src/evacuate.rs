@@ -18,8 +18,8 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 
-use self::action::elsewhere;
 pub(crate) use self::action::{away, runs_on};
+use self::action::{elsewhere, paused};
 pub use self::capacity::Destinations;
 pub use self::forecast::{Forecast, Guest, forecast, forecast_return};
 use crate::place::fits;
@@ -98,6 +98,10 @@ impl Planner<'_> {
             {
                 Some(self.depart(instance, evacuation, self.destination(instance, from)))
             }
+            // It was paused after its turn had come.
+            Stage::Leaving { moves: true, .. } if let Some(why) = paused(self.view, instance) => {
+                Some(stuck(instance, evacuation, &why, self.now))
+            }
             Stage::Leaving { from, moves } => match self.down(instance) {
                 Down::Yes if moves => self.depart_stopped(instance, evacuation, from),
                 Down::Yes => Some(self.rest(instance, evacuation, None)),
@@ -113,6 +117,9 @@ impl Planner<'_> {
             Stage::Returning if evacuation.starts && has_ended(instance) => Some(self.stay_down(instance, evacuation)),
             Stage::Returning if runs_on(self.view, instance) || instance.pending.move_failed.is_some() => {
                 Some(self.depart(instance, evacuation, Some(evacuation.origin)))
+            }
+            Stage::Returning if let Some(why) = paused(self.view, instance) => {
+                Some(stuck(instance, evacuation, &why, self.now))
             }
             Stage::Returning => match self.down(instance) {
                 Down::Yes => self.depart_stopped(instance, evacuation, evacuation.origin),
@@ -169,9 +176,13 @@ impl Planner<'_> {
     /// Handles an instance whose guest has started, or failed to.
     fn arrived(&self, instance: &Instance, evacuation: &Evacuation, open: bool) -> Command {
         let report = instance.current_report();
-        let runs = instance.phase() == Some(Phase::Running);
+        let is_down = match instance.run.intent {
+            Intent::Running => instance.phase() != Some(Phase::Running),
+            Intent::Frozen => !instance.runs(),
+            Intent::Stopped | Intent::Deleted => false,
+        };
         // One that had ended by itself before is left like that.
-        let failed = if evacuation.starts && instance.run.intent == Intent::Running && !runs {
+        let failed = if evacuation.starts && is_down {
             Some(report.and_then(|r| r.reason.clone()).unwrap_or_else(|| "it did not start".into()))
         } else {
             evacuation.failed.clone()

@@ -80,7 +80,8 @@ fn is_free(view: &ClusterState, instance: &Instance) -> bool {
         let way = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
         matches!(way, "stop" | "force-stop")
     };
-    runs_on(view, instance)
+    instance.can_move_live()
+        && runs_on(view, instance)
         && instance.placement.moving().is_none()
         && instance.pending.evacuation.is_none()
         && view.bound_device(&instance.project, &instance.spec).is_none()

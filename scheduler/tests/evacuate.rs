@@ -6,4 +6,5 @@ mod forecast;
 mod groups;
 mod moves;
 mod restore;
+mod vms;
 mod world;

@@ -82,8 +82,11 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
     let (instance, _) = leaving(&view, ctx, migration_id)?;
     // The target is about to read the engine's files from the pool.
     ctx.pools.flush(&view, &instance).await?;
-    let engine = driver(ctx, &instance)?.migratable();
-    Ok(engine.ok_or("its engine does not support live migration")?.describe(instance.id).await?)
+    let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
+    if instance.run.intent == Intent::Frozen {
+        engine.check_paused(instance.id).await?;
+    }
+    Ok(engine.describe(instance.id).await?)
 }
 
 /// Returns the hardware that a VM keeps across restarts, for the target. `None` if it keeps none.
@@ -128,7 +131,9 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
     let sent = tokio::select! {
         sent = send(ctx, migration_id, lines) => sent,
         () = over(ctx, migration_id.id, migration_id.target_epoch) => Err(Unsent::Over),
-        () = ctx.supervisor.shutdown().cancelled() => Err(Unsent::Failed("this member's agent is stopping".into())),
+        () = ctx.supervisor.shutdown().cancelled() => {
+            Err(Unsent::Failed("the agent of the source member was stopped".into()))
+        }
     };
     let sent = match sent {
         Ok(()) => confirm(ctx, migration_id).await,
@@ -139,7 +144,7 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
         // Another member may have it already.
         Err(Unsent::Over) => stay_if_here(ctx, migration_id).await,
         Err(Unsent::Failed(why)) => {
-            tracing::warn!(instance = %migration_id.id, %why, "live migration failed; the VM keeps running here");
+            tracing::warn!(instance = %migration_id.id, %why, "live migration failed; the VM stays here");
             ctx.metrics.failures.inc();
             let why = why.to_string();
             // Immediately: the target only sees that the connection has closed, and would report no more than that.
@@ -267,14 +272,16 @@ fn advance(OutgoingId { id, target_epoch }: OutgoingId, stage: LiveStage) -> Com
     Command::Instance(InstanceCommand::AdvanceMove { id, target_epoch, stage })
 }
 
-/// Resumes a VM here. Only call this if the target cannot have been allowed to run it.
+/// Resumes a VM here, unless its user has paused it. Only call this if the target cannot have been allowed to run it.
 async fn stay(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
     let driver = instance.and_then(|instance| ctx.drivers.of(instance));
     let Some(engine) = driver.and_then(|driver| driver.migratable()) else { return };
+    let is_paused = instance.is_some_and(|instance| instance.run.intent == Intent::Frozen);
     for _ in 0..ATTEMPTS {
-        match engine.stay(id).await {
+        let stayed = if is_paused { engine.stay_paused(id).await } else { engine.stay(id).await };
+        match stayed {
             Ok(()) | Err(basalt_driver::Error::NotRunning { .. } | basalt_driver::Error::NotFound { .. }) => return,
             Err(error) => {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after a failed live migration");
@@ -316,20 +323,25 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
     }
 }
 
-/// Resumes VMs that were migrating when the agent was killed, and that the cluster considers running. Some were paused.
-/// Others are running, and their engine is still attached to the target, although the migration was aborted.
+/// Ends the migrations that a killed agent has left in the engines. Some have paused a VM that the cluster considers running.
+/// In others, the engine is only still attached to the target.
 pub async fn resume_all(ctx: &Context, view: &StateView) {
     let runs = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
             && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
             && instance.placement.is_tended()
-            && instance.run.intent == Intent::Running
-            && instance.phase() == Some(Phase::Running)
+            && matches!(
+                (instance.run.intent, instance.phase()),
+                (Intent::Running, Some(Phase::Running)) | (Intent::Frozen, Some(Phase::Frozen))
+            )
     };
     for instance in view.concerning(ctx.me).filter(runs) {
         let Some(driver) = ctx.drivers.of(instance) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let is_left = match guest.state {
+            State::Frozen if instance.run.intent == Intent::Frozen => {
+                instance.placement.moving().is_some() || instance.pending.move_failed.is_some()
+            }
             State::Frozen => guest.failure.is_none(),
             State::Running => instance.placement.moving().is_none() && instance.pending.move_failed.is_some(),
             State::Stopped => false,

@@ -15,7 +15,8 @@
 //!                                              settle, resume
 //! ```
 //! **Failure.** Until the guest is resumed on the target, [`Migratable::stay`] lets it continue on the source, even
-//! after an agent restart, and so does [`resume`](crate::InstanceDriver::resume).
+//! after an agent restart, and so does [`resume`](crate::InstanceDriver::resume). For a guest that its user has paused,
+//! [`Migratable::stay_paused`] and [`pause`](crate::InstanceDriver::pause) take their places.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -88,6 +89,11 @@ pub trait Migratable: Send + Sync {
     /// Something of the guest cannot move: the error says what.
     async fn describe(&self, id: InstanceId) -> Result<String, Error>;
 
+    /// Checks that a guest can be sent without running in between.
+    async fn check_paused(&self, _id: InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Checks whether this host can run a guest that another one has described.
     async fn check(&self, description: &str) -> Result<(), Error>;
 
@@ -120,6 +126,9 @@ pub trait Migratable: Send + Sync {
     /// Lets a guest continue on the source, at any stage of its migration. Does nothing to a guest that was not
     /// migrating.
     async fn stay(&self, id: InstanceId) -> Result<(), Error>;
+
+    /// Like [`stay`](Migratable::stay), for a guest that was paused before its migration, and remains so.
+    async fn stay_paused(&self, id: InstanceId) -> Result<(), Error>;
 }
 
 /// An outgoing guest. After an error, or if this is dropped, [`Migratable::stay`] lets it continue here.

@@ -23,10 +23,10 @@ use tokio::time::timeout;
 pub(crate) use command::{
     AnnounceSelf, Balloon, BlockDirtyBitmapAdd, BlockDirtyBitmapRemove, BlockExportAdd, BlockInfo, BlockJobSetSpeed,
     BlockResize, BlockSetIoThrottle, BlockStats, BlockdevAdd, BlockdevBackup, BlockdevDel, BlockdevRemoveMedium,
-    BlockdevReopen, BlockdevSnapshot, ChardevAdd, ChardevRemove, Command, Cont, DeviceAdd, DeviceDel, Getfd, Job,
-    JobCancel, JobDismiss, MemoryDeviceData, Migrate, MigrateCancel, MigrateContinue, MigrateIncoming,
-    MigrateSetCapabilities, MigrateSetParameters, Migration, NbdServerStart, NbdServerStop, NetdevAdd, NetdevDel,
-    Powerdown, ProcessorSlot, QomGet, QomList, QomSet, QueryBalloon, QueryBlock, QueryBlockstats,
+    BlockdevReopen, BlockdevSetActive, BlockdevSnapshot, ChardevAdd, ChardevRemove, Command, Cont, DeviceAdd,
+    DeviceDel, Getfd, Job, JobCancel, JobDismiss, MemoryDeviceData, Migrate, MigrateCancel, MigrateContinue,
+    MigrateIncoming, MigrateSetCapabilities, MigrateSetParameters, Migration, NbdServerStart, NbdServerStop, NetdevAdd,
+    NetdevDel, Powerdown, ProcessorSlot, QomGet, QomList, QomSet, QueryBalloon, QueryBlock, QueryBlockstats,
     QueryHotpluggableCpus, QueryJobs, QueryKvm, QueryMemoryDevices, QueryMigrate, QueryNamedBlockNodes, QueryStatus,
     RingbufRead, RunState, Screendump, Stop, Transaction,
 };

@@ -151,6 +151,10 @@ impl GuestFiles for Vms {
     async fn quiesce(&self, _: InstanceId) -> Option<Box<dyn Quiesced>> {
         Some(Box::new(Frozen))
     }
+
+    async fn prepare_replacement(&self, _: InstanceId, _: &str, _: &str) -> bool {
+        false
+    }
 }
 
 /// File systems that stay frozen.
@@ -207,5 +211,10 @@ impl Migratable for Vms {
     async fn stay(&self, id: InstanceId) -> Result<(), Error> {
         self.stays.fetch_add(1, Ordering::Relaxed);
         self.driver.resume(id).await
+    }
+
+    async fn stay_paused(&self, _: InstanceId) -> Result<(), Error> {
+        self.stays.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, NodeId, keys};
 
-use crate::Request;
+use crate::{Request, filter};
 
 /// Effect of an evacuation on one instance.
 pub(super) enum Action<T> {
@@ -46,13 +46,19 @@ pub(super) fn action<T>(
         (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
         (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
         _ if let Some(why) = paused(view, instance) => Action::Not(why),
+        // Without a target, it is not shut down either.
+        _ if view.can_move_paused(instance) => destination().map_or_else(Action::Not, Action::Moves),
         (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::Not, Action::Moves),
         (Mode::Own, _) => destination().map_or_else(|why| stays(false, Some(why)), Action::Moves),
     }
 }
 
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
-fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
+pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
+    if view.can_move_paused(instance) && runs_on(view, instance) {
+        let volume = || view.volume_that_stops(instance, (&instance.project, &instance.spec));
+        return view.live_migration_blocker(instance).or_else(volume).map(|why| paused_because(&why));
+    }
     let is_paused = |candidate: &&Instance| {
         if candidate.settled() {
             candidate.phase() == Some(Phase::Frozen)
@@ -66,6 +72,10 @@ fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
     } else {
         format!("it shares a storage volume with instance {}, which is paused: resume or stop that first", paused.name)
     })
+}
+
+fn paused_because(obstacle: &str) -> String {
+    format!("it is paused, and a move would discard its memory ({obstacle}): resume or stop it first")
 }
 
 /// Returns what the instance needs of another member.
@@ -85,7 +95,8 @@ pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Requ
     let near = view.standbys_of(instance.id).next();
     let request =
         Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.with_volumes(&carried);
-    Ok(if runs_on(view, instance) { request.live(view, instance, true) } else { request })
+    let may_restart = !view.can_move_paused(instance);
+    Ok(if runs_on(view, instance) { request.live(view, instance, may_restart) } else { request })
 }
 
 /// Returns the target for an instance, or its copy, that cannot be on its own member.
@@ -96,15 +107,21 @@ pub(crate) fn away(target: &Target) -> Target {
     }
 }
 
-/// Whether the guest runs on while the instance is moved.
+/// Whether the guest runs on, or stays paused, while the instance is moved.
 pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
-    instance.can_move_live() && !view.group_of(instance).is_shared()
+    view.can_move_unstopped(instance) && !view.group_of(instance).is_shared()
 }
 
 /// Says why an instance cannot return to `origin`.
 pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
     if let Some(why) = paused(view, instance) {
         return Some(why);
+    }
+    if view.can_move_paused(instance)
+        && let Some(member) = view.members.get(&origin)
+        && let Err(why) = filter::resumes(member, &Request::of(view, instance).live(view, instance, false))
+    {
+        return Some(paused_because(&format!("{}: {why}", member.name)));
     }
     let group = view.group_of(instance);
     if !group.is_shared() {

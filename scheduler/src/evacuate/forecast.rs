@@ -16,6 +16,8 @@ const MAY_RESTART: &str = "it is shut down and restarted if live migration is no
 /// What it has in memory is lost, so there is nothing left that could stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
 
+const STAYS_PAUSED: &str = "it stays paused, and keeps its memory";
+
 /// The volume can be copied for the last time only once all its users are down.
 const TOGETHER: &str = "it moves together with the instances that share its storage volumes";
 
@@ -98,6 +100,7 @@ fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Fo
         Action::Not(_) => Guest::RunsOn,
     };
     let (to, why) = match way {
+        Action::Moves(to) if view.can_move_paused(instance) => (Some(to), Some(STAYS_PAUSED.to_owned())),
         Action::Moves(to) => {
             let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
             (Some(to), blocker.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))

@@ -2,7 +2,7 @@
 
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, PoolCommand, VolumeCommand};
 use basalt_model::evacuation::{Mode, Order, Task};
-use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase, Placement, Report, StopMode};
+use basalt_model::instance::{Instance, Intent, Kind, LiveStage, Move, Phase, Placement, Report, StopMode};
 use basalt_model::member::{Health, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -69,6 +69,17 @@ impl World {
         id
     }
 
+    /// A running VM on a member.
+    pub(crate) fn add_vm(&mut self, name: &str, node: u64, config: Value) -> InstanceId {
+        for node in NODES {
+            let drivers = testing::map(&[("container", "1"), ("virtual-machine", "1")]);
+            self.0.members.get_mut(&node).unwrap().announced.drivers = drivers;
+        }
+        let id = self.add(name, node, true, config, no());
+        self.0.instances.get_mut(&id).unwrap().spec.kind = Kind::VirtualMachine;
+        id
+    }
+
     /// A storage volume on a member, and the devices of an instance that has it.
     pub(crate) fn volume(&mut self, (pool, name): (&str, &str), node: u64) -> Value {
         let id = VolumeId(uuid::Uuid::from_u128(self.0.volumes.len() as u128 + 1000));
@@ -99,7 +110,7 @@ impl World {
     pub(crate) fn order(&mut self, node: u64, task: Task) {
         self.1 += 1;
         let order = Order { task, at: Timestamp(self.1) };
-        self.0.apply(&Command::Member(MemberCommand::Order { id: NodeId(node), order })).unwrap();
+        self.ok(Command::Member(MemberCommand::Order { id: NodeId(node), order, planned: Default::default() }));
     }
 
     /// Each owner executes its requests; instances named `stubborn` stop only by force, `lost…` cannot be moved,
@@ -126,8 +137,12 @@ impl World {
                 Placement::Moving(m) => match m.to {
                     Some(_) => match m.stage().filter(|stage| !stage.is_last()) {
                         Some(now) => {
-                            let stage =
-                                if now == LiveStage::Copying { LiveStage::Stopping } else { LiveStage::Stopped };
+                            let stage = match (now, instance.run.intent) {
+                                (LiveStage::Copying, Intent::Frozen) => LiveStage::Paused,
+                                (LiveStage::Copying, _) => LiveStage::Stopping,
+                                (LiveStage::Paused, _) => LiveStage::Sent,
+                                _ => LiveStage::Stopped,
+                            };
                             InstanceCommand::AdvanceMove { id, target_epoch: m.target_epoch, stage }
                         }
                         None => InstanceCommand::CommitMove { id, target_epoch: m.target_epoch, at: Timestamp(self.1) },
@@ -148,6 +163,7 @@ impl World {
                             (Phase::Frozen, Some("no such bridge".to_owned()))
                         }
                         Intent::Running => (Phase::Running, None),
+                        Intent::Frozen => (Phase::Frozen, None),
                         _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.made() => {
                             (Phase::Running, Some("it does not listen".to_owned()))
                         }

@@ -211,6 +211,15 @@ move() {
         has v1 sL "RUNNING,${to#*:}"
         has_lost_nothing "$boot"
     done
+
+    step "a paused machine arrives paused"
+    incus pause v1
+    for to in m2 m1; do
+        incus move v1 --target "$to"
+        has v1 sL "FROZEN,$to"
+    done
+    incus start v1
+    has_lost_nothing "$boot"
 }
 
 throttle() {

@@ -1,17 +1,14 @@
 //! Virtual machines that are moved while they run.
 
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixStream;
-
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
-use basalt_tests::census;
 use basalt_tests::migration::{BOOT, SMALL, import_busybox, launch_vm, owner, relocate, wait_for_agent};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, require, vms, wait};
 use serde_json::{Value, json};
 
 use crate::migration::counter::{self, last, run};
+use crate::migration::monitor::Monitor;
 use crate::migration::phase::Phase;
 use crate::migration::subject::Subject;
 use crate::migration::{SECOND, attached, kill};
@@ -102,18 +99,9 @@ fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
 
 /// Asks the QEMU of `v1` with how many channels and which compression it has received the VM; `None` without multifd.
 fn multifd(node: &Node) -> Result<Option<(u64, String)>> {
-    let mut sockets = census::guests(node).into_keys().map(|id| node.dir.join("qemu").join(id).join("qmp.sock"));
-    let socket = UnixStream::connect(sockets.find(|socket| socket.exists()).context("a running VM")?)?;
-    let mut lines = BufReader::new(&socket).lines();
-    lines.next();
-    let mut ask = |command: &str| {
-        writeln!(&socket, "{}", json!({ "execute": command }))?;
-        let mut messages = lines.by_ref().map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
-        let answer = messages.find(|message| message["event"].is_null()).context("QEMU's answer")?;
-        anyhow::Ok(answer["return"].clone())
-    };
-    ask("qmp_capabilities")?;
-    let (capabilities, parameters) = (ask("query-migrate-capabilities")?, ask("query-migrate-parameters")?);
+    let mut monitor = Monitor::of(node)?;
+    let capabilities = monitor.ask("query-migrate-capabilities", json!({}))?;
+    let parameters = monitor.ask("query-migrate-parameters", json!({}))?;
     let is_on = capabilities.as_array().context("a list")?.contains(&json!({"capability": "multifd", "state": true}));
     let compression = parameters["multifd-compression"].as_str().map(str::to_owned);
     Ok(parameters["multifd-channels"].as_u64().zip(compression).filter(|_| is_on))

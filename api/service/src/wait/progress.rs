@@ -29,7 +29,7 @@ pub(super) fn evacuation(view: &StateView, order: Timestamp) -> Option<String> {
         },
         (None, Stage::Arrived) => format!("Starting {name}"),
         // Nobody has asked the guest to stop.
-        (None, Stage::Leaving { moves: true, .. } | Stage::Returning) if instance.run.intent == Intent::Running => {
+        (None, Stage::Leaving { moves: true, .. } | Stage::Returning) if instance.run.intent != Intent::Stopped => {
             format!("Migrating {name}")
         }
         (None, Stage::Leaving { .. } | Stage::Returning | Stage::Idle) => format!("Stopping {name}"),

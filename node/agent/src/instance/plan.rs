@@ -290,8 +290,8 @@ fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
         (Intent::Running, State::Running) if same_start => vec![report(Phase::Running)],
         (Intent::Running, State::Frozen) if same_start => vec![HostStep::Resume.into(), report(Phase::Running)],
         (Intent::Running, State::Running | State::Frozen) => std::iter::once(stop).chain(start()).collect(),
-        (Intent::Frozen, State::Running) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
-        (Intent::Frozen, State::Frozen) => vec![report(Phase::Frozen)],
+        // Also for a guest that is paused already: the step ends what an aborted migration has left in its engine.
+        (Intent::Frozen, State::Running | State::Frozen) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
         (Intent::Frozen, State::Stopped) => {
             let reason = Some("Instance is not running".into());
             vec![Message::Report { phase: Phase::Stopped, made: true, reason }.into()]

@@ -10,6 +10,7 @@
 //! ```
 //! Each other disk that the VM writes to has a bitmap and a line of its own. The memory may have several: see `multifd`.
 
+mod allocation;
 mod changes;
 pub mod holder;
 mod multifd;
@@ -47,8 +48,10 @@ use crate::qmp::{
     QueryStatus, RunState,
 };
 use crate::vsock::{self, Vsock};
+pub(super) use allocation::Allocations;
 use multifd::MemoryLines;
 use obstacles::{Growth, unfit};
+use send::Afterwards;
 
 /// The bitmap of what has changed on a disk since it was copied.
 const CHANGES: &str = "changes";
@@ -149,10 +152,8 @@ impl QemuDriver {
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let process = self.running(id).await?;
         self.forget_memory(id).await?;
-        let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
-        let found = asked.await.map_err(qmp_error(id, "resume"))?.status;
-        if matches!(found, RunState::FinishMigrate | RunState::Postmigrate) {
-            return self.stay_guest(id).await;
+        if self.was_sent(id, "resume").await? {
+            self.stay_guest(id, Afterwards::Running).await?;
         }
         let record = self.host.vm_record(id).ok().filter(|record| record.arrives);
         if let Some(devices) = record.as_ref().and_then(|record| record.devices.as_ref()) {
@@ -174,6 +175,13 @@ impl QemuDriver {
             record.write(&self.directory(id)).map_err(step(id, "write the record"))?;
         }
         Ok(())
+    }
+
+    /// Whether a migration has paused the VM, and has not been undone.
+    pub(super) async fn was_sent(&self, id: InstanceId, doing: &'static str) -> Result<bool, Error> {
+        let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
+        let found = asked.await.map_err(qmp_error(id, doing))?.status;
+        Ok(matches!(found, RunState::FinishMigrate | RunState::Postmigrate))
     }
 
     /// Checks that a VM's disk matches what the target will create. Otherwise, its writes would be lost, or go to
@@ -266,6 +274,17 @@ impl Migratable for QemuDriver {
         serde_json::to_string(&description).map_err(|error| Error::Host(error.to_string()))
     }
 
+    async fn check_paused(&self, id: InstanceId) -> Result<(), Error> {
+        if vsock::has_program(self.directory(id).path()) {
+            return Err(Error::Unsupported(
+                "it is paused, and only a running guest can release the device of vhost-device-vsock for a migration: \
+                 resume or stop it first"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
     async fn check(&self, description: &str) -> Result<(), Error> {
         match self.obstacle(&parse(description)?).await? {
             Some(why) => Err(Error::Host(format!("this member cannot take over the running VM: {why}"))),
@@ -349,7 +368,12 @@ impl Migratable for QemuDriver {
             return self.resume_guest(id).await;
         }
         self.forget_memory(id).await?;
-        self.stay_guest(id).await
+        self.stay_guest(id, Afterwards::Running).await
+    }
+
+    async fn stay_paused(&self, id: InstanceId) -> Result<(), Error> {
+        self.forget_memory(id).await?;
+        self.stay_guest(id, Afterwards::Paused).await
     }
 }
 

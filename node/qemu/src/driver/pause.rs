@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use basalt_driver::Error;
+use basalt_driver::{Error, Migratable};
 use basalt_model::InstanceId;
 use basalt_runtime::KeyedLocks;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use super::{QemuDriver, qmp_error};
-use crate::qmp::Stop;
+use crate::probe::Version;
+use crate::qmp::{BlockdevSetActive, Stop};
 use crate::vsock;
 
 /// How long a pause waits for calls: longer than a report may take.
@@ -34,6 +35,16 @@ impl Calls {
 impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
+        if self.was_sent(id, "pause").await? {
+            return self.stay_paused(id).await;
+        }
+        // A VM that has arrived paused needs its disks for snapshots. Since 10.0, QEMU takes them over only when it resumes.
+        if self.host.vm_record(id).is_ok_and(|record| record.arrives)
+            && self.version().await.is_ok_and(|Version(major, ..)| major >= 10)
+        {
+            let activated = async { self.qmp(id).await?.run(&BlockdevSetActive { active: true }).await };
+            activated.await.map_err(qmp_error(id, "take over its disks"))?;
+        }
         let _no_calls = if vsock::has_program(self.directory(id).path()) {
             let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.0.of(id).write_owned()).await;
             tokio::time::sleep(SETTLE).await;

@@ -51,6 +51,10 @@ impl QemuDriver {
     /// Presses the power button until the guest has ended. Cancel-safe.
     pub(super) async fn ask_to_stop(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         self.forget_memory(id).await?;
+        // One that has arrived paused may need its network to shut down.
+        if self.host.vm_record(id).is_ok_and(|record| record.arrives) {
+            self.resume_guest(id).await?;
+        }
         loop {
             let pressed = async {
                 let mut qmp = self.qmp(id).await?;

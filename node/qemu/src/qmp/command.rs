@@ -59,6 +59,8 @@ commands! {
     /// Its arguments are those of `-blockdev`.
     BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> Done;
     BlockdevDel { node_name: String } = "blockdev-del" -> Done;
+    /// Takes over all disks after a migration, or gives them up. QEMU 10.0 or later.
+    BlockdevSetActive { active: bool } = "blockdev-set-active" -> Done;
     /// Puts `overlay` in the place of `node`, which is flushed and becomes its backing node.
     BlockdevSnapshot { node: String, overlay: String } = "blockdev-snapshot" -> Done;
     /// Gives a node these options; omitted ones are reset.

@@ -35,6 +35,8 @@ pub(super) fn begin(
         return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
     };
     can_leave(state, &found, live.is_some())?;
+    // A restart would discard the memory of a paused VM, which may have been paused since the move was planned.
+    let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&found), ..live });
     if live.is_some() && to == Some(node) {
         return Err(Rejected::Busy(format!("instance {} must be stopped, as it stays on its member", found.name)));
     }
@@ -119,7 +121,7 @@ fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
     }
     let down = found.settled() && matches!(found.phase(), Some(Phase::Stopped | Phase::Failed));
     match live {
-        true if !found.can_move_live() => return busy("does not run"),
+        true if !state.can_move_unstopped(found) => return busy("does not run"),
         false if !down => return busy("must be stopped to be moved"),
         true | false => {}
     }
@@ -344,7 +346,7 @@ fn change_owner(
     instance.report = Some(report(instance.generation));
     if let Some(stage) = on_its_way.stage() {
         instance.run.request += 1;
-        // A VM that was only paused for the migration resumes.
+        // A VM that was sent with its memory continues as it was.
         instance.run.start += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);

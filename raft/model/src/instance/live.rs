@@ -18,10 +18,14 @@
 //! ```
 //! If the guest stops by itself during the copy, the move continues as that of a stopped instance. If the move is
 //! aborted later, the source starts or resumes the guest, unless it is still running.
+//!
+//! A VM that its user has paused takes the same steps, and stays paused on whichever member ends up with it.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Instance, Intent, Phase};
+use super::{Instance, Intent, Kind, Phase};
+use crate::ClusterState;
+use crate::level::LEVEL_11;
 
 /// A move of a running instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +83,19 @@ impl Instance {
     pub fn can_move_live(&self) -> bool {
         let runs = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
         runs && self.settled()
+    }
+}
+
+impl ClusterState {
+    /// Whether the instance is a VM that its user has paused, and that can be moved with its memory.
+    pub fn can_move_paused(&self, instance: &Instance) -> bool {
+        let is_paused = instance.run.intent == Intent::Frozen && instance.phase() == Some(Phase::Frozen);
+        is_paused && instance.settled() && instance.spec.kind == Kind::VirtualMachine && self.feature_level >= LEVEL_11
+    }
+
+    /// Whether the instance can be moved to another member without being stopped first.
+    pub fn can_move_unstopped(&self, instance: &Instance) -> bool {
+        instance.can_move_live() || self.can_move_paused(instance)
     }
 }
 

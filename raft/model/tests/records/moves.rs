@@ -98,7 +98,7 @@ fn evacuation(stage: evacuation::Stage) -> Evacuation {
 }
 
 fn order(id: NodeId, task: Task, at: u64) -> Command {
-    Command::Member(MemberCommand::Order { id, order: Order { task, at: Timestamp(at) } })
+    Command::Member(MemberCommand::Order { id, order: Order { task, at: Timestamp(at) }, planned: Default::default() })
 }
 
 fn step(expect: Option<Evacuation>, to: Option<Evacuation>, run: Option<Intent>) -> Command {
@@ -266,6 +266,23 @@ fn only_running_instances_run_while_they_are_moved() {
     world.ok(run(Intent::Frozen));
     world.phase(Phase::Frozen, 2);
     world.busy(relocate_running(&world, B), "does not run");
+}
+
+#[test]
+fn a_paused_vm_is_moved_once_all_members_can_do_that() {
+    let mut world = running();
+    world.0.instances.get_mut(&id("a")).unwrap().spec.kind = basalt_model::instance::Kind::VirtualMachine;
+    world.ok(run(Intent::Frozen));
+    world.phase(Phase::Frozen, 2);
+    world.0.feature_level = basalt_model::level::LEVEL_10;
+    world.busy(relocate_running(&world, B), "does not run");
+    world.0.feature_level = basalt_model::level::LEVEL_11;
+    world.ok(relocate_running(&world, B));
+    for command in [advance(2, LiveStage::Paused), advance(2, LiveStage::Sent), landed(2)] {
+        world.ok(command);
+    }
+    let moved = world.get("a");
+    assert_eq!((moved.placement.owner(), moved.run.intent, moved.run.start), (Some((B, Epoch(2))), Intent::Frozen, 1));
 }
 
 #[test]

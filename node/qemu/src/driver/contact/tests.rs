@@ -77,6 +77,7 @@ async fn found(
         sought: Sought::default(),
         calls: Calls::default(),
         migration_events: tokio::sync::Notify::new(),
+        allocations: crate::driver::Allocations::default(),
     };
     let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
     let directory = host.directory(id);

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::multifd::Endpoint;
+use super::send::Afterwards;
 use super::{Description, receive, went_on};
 use crate::driver::recorded::Hardware;
 use crate::driver::{QemuDriver, qmp_error};
@@ -97,6 +98,7 @@ impl QemuDriver {
         }
         let directory = vm.vm.state.clone();
         let head = serde_json::to_string(&Head { name, vm }).map_err(|error| Error::Host(error.to_string()))?;
+        let _allocation = self.reserve_memory(id).await?;
         let engine = Engine { id, directory: self.directory(id), process };
         self.listeners.leave(id);
         let saved = engine.write(directory.clone(), head, limit).await;
@@ -105,7 +107,7 @@ impl QemuDriver {
                 tracing::warn!(instance = %id, %error, "cannot remove the saved memory that was written so far");
             }
             // QEMU has resumed it, but a device that was unplugged may be missing.
-            if let Err(error) = self.stay_guest(id).await {
+            if let Err(error) = self.stay_guest(id, Afterwards::Running).await {
                 tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
             }
         }

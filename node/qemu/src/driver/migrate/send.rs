@@ -139,15 +139,13 @@ impl QemuDriver {
                 self.changes(id, (*device).to_owned()).forget(&mut qmp).await?;
             }
             cancel(&mut qmp).await?;
-            match (afterwards, qmp.run(&QueryStatus {}).await?.status) {
-                (Afterwards::Running, RunState::Running) => {}
-                (Afterwards::Running, _) => drop(qmp.run(&Cont {}).await?),
-                // QEMU takes its disks back, and accepts another migration, only if the VM runs for a moment.
-                (Afterwards::Paused, RunState::FinishMigrate | RunState::Postmigrate) => {
-                    qmp.run(&Cont {}).await?;
-                    qmp.run(&Stop {}).await?;
-                }
-                (Afterwards::Paused, _) => {}
+            let status = qmp.run(&QueryStatus {}).await?.status;
+            if afterwards == Afterwards::Running && status != RunState::Running {
+                qmp.run(&Cont {}).await?;
+            } else if matches!(status, RunState::FinishMigrate | RunState::Postmigrate) {
+                // QEMU takes its disks back, and accepts another migration, only if the paused VM runs for a moment.
+                qmp.run(&Cont {}).await?;
+                qmp.run(&Stop {}).await?;
             }
             for device in &disks {
                 qmp.remove(&BlockDirtyBitmapRemove { node: guest_name(device), name: CHANGES }).await?;

@@ -2,7 +2,7 @@
 
 use super::super::spec::broken_devices;
 use crate::ClusterState;
-use crate::instance::{Instance, Intent, LiveStage, Move, Placement};
+use crate::instance::{Instance, Intent, Kind, LiveStage, Move, Placement};
 
 pub(super) fn check(state: &ClusterState, broken: &mut Vec<String>) {
     if state.instances.len() != state.instance_names.len() {
@@ -54,7 +54,12 @@ fn moving(state: &ClusterState, instance: &Instance, on_its_way: &Move, broken: 
         broken.push(format!("instance {name} is on its way to an epoch that was not given out"));
     }
     let is_lost = on_its_way.stage() == Some(LiveStage::Lost);
-    if on_its_way.live.is_some() && !is_lost && instance.run.intent != Intent::Running {
+    let keeps_guest = match instance.run.intent {
+        Intent::Running => true,
+        Intent::Frozen => instance.spec.kind == Kind::VirtualMachine,
+        Intent::Stopped | Intent::Deleted => false,
+    };
+    if on_its_way.live.is_some() && !is_lost && !keeps_guest {
         broken.push(format!("instance {name} is moved while it runs, and is not to run"));
     }
     if instance.run.intent == Intent::Deleted || !instance.made() {
