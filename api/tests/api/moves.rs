@@ -79,7 +79,50 @@ async fn a_vm_that_stays_paused_at_its_target_is_no_success() {
     world.propose(advance(LiveStage::Sent)).await;
     world.propose(Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at: Timestamp(9) })).await;
     let why = world.client().fails(moving).await;
-    assert!(why.contains("does not run there: no such bridge"), "{why}");
+    assert!(why.contains("does not run there: no such bridge. It is paused on node2"), "{why}");
+}
+
+#[tokio::test]
+async fn a_move_that_loses_an_agent_says_what_became_of_the_guest() {
+    for (loses_source, expected) in [
+        (false, "the agent of the target member was restarted. It is running on node1"),
+        (true, "It stays on node1, which is offline. It may be paused or stopped for the move, and runs again"),
+    ] {
+        let world = World::of(2).await;
+        let moving = begun(&world).await;
+        let state = world.state();
+        let instance = state.instances.values().next().unwrap();
+        let id = instance.id;
+        let target_epoch = instance.placement.moving().unwrap().target_epoch;
+        let pause = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Paused };
+        world.propose(Command::Instance(pause)).await;
+        if loses_source {
+            world.propose(offline(1)).await;
+        }
+        let reason = basalt_model::instance::Move::TARGET_RESTARTED.to_owned();
+        world.propose(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await;
+        let why = world.client().fails(moving).await;
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+#[tokio::test]
+async fn a_move_to_another_project_does_not_attach_the_volume_of_another_instance() {
+    let world = World::of(1).await;
+    let client = world.client();
+    let config = json!({"features.profiles": "false", "features.storage.volumes": "true"});
+    client.post("/1.0/projects", json!({"name": "lab", "config": config})).await.ok();
+    let devices = json!({"data": {"type": "disk", "pool": "default", "source": "data", "path": "/data"}});
+    for (name, project) in [("a", "default"), ("b", "lab")] {
+        let volumes = format!("/1.0/storage-pools/default/volumes/custom?project={project}");
+        client.post(&volumes, json!({"name": "data"})).await.ok();
+        let instance = json!({"name": name, "source": {"type": "none"}, "devices": devices});
+        client.done(client.post(&format!("/1.0/instances?project={project}"), instance).await).await;
+    }
+    let refusal = client.post("/1.0/instances/a", json!({"migration": true, "project": "lab"})).await.error(400);
+    assert!(refusal.contains("--device data,source=data"), "{refusal}");
+    let named = json!({"migration": true, "project": "lab", "Devices": devices});
+    client.done(client.post("/1.0/instances/a", named).await).await;
 }
 
 #[tokio::test]
@@ -198,6 +241,34 @@ async fn an_evacuation_can_be_planned() {
     assert_eq!(client.get("/1.0/cluster/members/node2").await.ok()["status"], "Online");
     world.propose(offline(2)).await;
     assert!(plan(json!({})).await.error(400).contains("offline"));
+}
+
+#[tokio::test]
+async fn an_evacuation_and_a_restore_carry_out_their_plan_or_nothing() {
+    let world = World::of(3).await;
+    let client = world.client();
+    let member = "/1.0/cluster/members/node1";
+    let act = async |action: &str, plan: &Value| {
+        client.post(&format!("{member}/state"), json!({"action": action, "plan": plan})).await
+    };
+    world.create_on("a", true, "?target=node1").await;
+    let without_b = client.post(&format!("{member}/plan"), json!({})).await.ok();
+    world.create_on("b", true, "?target=node1").await;
+    assert!(act("evacuate", &without_b).await.error(409).contains("out of date for instance b"));
+    assert!(act("restore", &without_b).await.error(409).contains("out of date for instance a"));
+    assert_eq!(client.get(member).await.ok()["status"], "Online");
+
+    // As if the plan had been made under another load.
+    let mut shown = client.post(&format!("{member}/plan"), json!({})).await.ok();
+    for plan in shown.as_array_mut().unwrap() {
+        plan["to"] = json!(if plan["to"] == "node2" { "node3" } else { "node2" });
+    }
+    act("evacuate", &shown).await.ok();
+    let state = world.state();
+    for plan in shown.as_array().unwrap() {
+        let instance = state.instances.values().find(|instance| plan["instance"] == instance.name.as_str()).unwrap();
+        assert_eq!(plan["to"], format!("node{}", state.planned_member(instance).unwrap()));
+    }
 }
 
 #[tokio::test]
