@@ -230,6 +230,12 @@ impl InstanceDriver for MicroDriver {
         self.reported_links(id).await
     }
 
+    fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
+        // Without its record, a running VM may have any disk.
+        let Ok(record) = self.host.record(id) else { return true };
+        record.hardware.disks.iter().any(|disk| disk.path == source && !disk.readonly)
+    }
+
     fn events(&self) -> Option<mpsc::Receiver<Event>> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
