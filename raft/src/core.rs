@@ -36,7 +36,7 @@ use crate::store::{Channels, Log, StateMachine, recovery};
 use crate::transport::client::NetworkFactory;
 use crate::transport::convert::decode;
 use crate::transport::dialer::Dialer;
-use crate::types::{AppendRequest, LogId, TypeConfig, Vote};
+use crate::types::{AppendRequest, LeaderId, LogId, TypeConfig, Vote};
 use crate::{Error, NodeIdentity, Options, history, tls, transport};
 use batch::Batcher;
 pub(crate) use follow::{MAX_FETCH, relays};
@@ -204,6 +204,13 @@ impl Core {
     /// The current leader, as far as the engine knows.
     pub(crate) fn leader(&self) -> Option<u64> {
         self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// The current leader with its term.
+    pub(crate) fn leader_id(&self) -> Option<LeaderId> {
+        let metrics = self.raft.metrics();
+        let seen = metrics.borrow_watched();
+        seen.current_leader.map(|node_id| LeaderId { term: seen.current_term, node_id })
     }
 
     /// The vote that this member has granted last.

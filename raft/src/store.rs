@@ -3,6 +3,7 @@
 mod content;
 pub(crate) mod latest;
 pub(crate) mod log;
+pub(crate) mod proposals;
 mod queue;
 pub(crate) mod recovery;
 mod replay;

@@ -20,6 +20,8 @@ openraft::declare_raft_types!(
 
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
+/// A member and the term in which it leads. Along the log, these only rise.
+pub(crate) type LeaderId = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
@@ -54,8 +56,13 @@ pub(crate) struct Outcome(pub(crate) Option<Result<Applied, Rejected>>);
 
 /// Version of the encoding of commands.
 const ENCODING: u8 = 1;
+/// Level 11: the same, with a [`ProposalId`] before the command.
+const ENCODING_WITH_ID: u8 = 2;
 
-/// A command as stored in the log: one byte for the encoding, then named MessagePack.
+/// Random bytes by which a member recognizes its own command in the log.
+pub(crate) type ProposalId = [u8; 8];
+
+/// A command as stored in the log: one byte for the encoding, the id if it has one, then named MessagePack.
 ///
 /// It stays encoded in the log and on the network, and is decoded once per replica, by apply.
 #[derive(Clone, PartialEq, Eq)]
@@ -74,8 +81,11 @@ pub(crate) enum RequestError {
 
 impl Request {
     /// Encodes `command`.
-    pub(crate) fn encode(command: &Command) -> Result<Self, rmp_serde::encode::Error> {
-        let mut bytes = vec![ENCODING];
+    pub(crate) fn encode(command: &Command, id: Option<ProposalId>) -> Result<Self, rmp_serde::encode::Error> {
+        let mut bytes = match id {
+            Some(id) => [&[ENCODING_WITH_ID][..], &id[..]].concat(),
+            None => vec![ENCODING],
+        };
         rmp_serde::encode::write_named(&mut bytes, command)?;
         Ok(Request(bytes.into()))
     }
@@ -89,10 +99,17 @@ impl Request {
         &self.0
     }
 
+    pub(crate) fn id(&self) -> Option<ProposalId> {
+        self.0.strip_prefix(&[ENCODING_WITH_ID])?.first_chunk().copied()
+    }
+
     pub(crate) fn decode(&self) -> Result<Command, RequestError> {
         match self.0.split_first() {
             None => Err(RequestError::Empty),
             Some((&ENCODING, rest)) => Ok(Command::decode(rest)?),
+            Some((&ENCODING_WITH_ID, rest)) => {
+                Ok(Command::decode(rest.get(size_of::<ProposalId>()..).ok_or(RequestError::Empty)?)?)
+            }
             Some((&other, _)) => Err(RequestError::Encoding(other)),
         }
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub)]
 
 pub(crate) mod harness;
+mod leader_change;
 mod replication;
 mod spare;
 mod stalls;

@@ -9,13 +9,14 @@ use basalt_runtime::Task;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Raft;
 use super::thread::EngineThread;
-use crate::types::{Fatal, Request, TypeConfig};
+use crate::types::{Fatal, LeaderId, Request, TypeConfig};
 
 /// Longest wait for the commit under way. With slow disks or links, several then overlap.
 const LINGER: Duration = Duration::from_millis(3);
@@ -27,7 +28,7 @@ const CALLERS: usize = 5;
 const QUEUED: usize = 256;
 
 type Written = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
-type Queued = (Request, oneshot::Sender<Written>);
+type Queued = (Request, LeaderId, oneshot::Sender<Written>);
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
@@ -42,10 +43,11 @@ impl Batcher {
         Batcher { queue, _task: thread.spawn("raft-batches", submit(raft, queued)) }
     }
 
-    /// Has the engine commit and apply a command. If this is dropped, the command may enter the log or not.
-    pub(crate) async fn write(&self, request: Request) -> Written {
+    /// Has the engine commit and apply a command, if this member is still that `leader`. If this is dropped, the command
+    /// may enter the log or not.
+    pub(crate) async fn write(&self, request: Request, leader: LeaderId) -> Written {
         let (reply, written) = oneshot::channel();
-        self.queue.send((request, reply)).await.map_err(|_| Fatal::Stopped)?;
+        self.queue.send((request, leader, reply)).await.map_err(|_| Fatal::Stopped)?;
         written.await.map_err(|_| Fatal::Stopped)?
     }
 }
@@ -81,12 +83,18 @@ async fn gather<T>(queued: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, callers: 
     }
 }
 
-async fn write(raft: &Raft, (request, mut reply): Queued) {
+async fn write(raft: &Raft, (request, leader, mut reply): Queued) {
     tokio::select! {
         biased;
         () = reply.closed() => {}
-        written = raft.client_write(request) => drop(reply.send(written)),
+        written = commit(raft, request, leader) => drop(reply.send(written)),
     }
+}
+
+async fn commit(raft: &Raft, request: Request, leader: LeaderId) -> Written {
+    let (responder, completed) = ProgressResponder::complete_only();
+    raft.write(request).with_leader(leader).responder(responder).await?;
+    completed.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
 //! Proposals and linearizable reads, from any member.
 //!
 //! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains it (no
-//! leader, no connection, refused), it is retried until `leader_wait`. Once a log may contain it, it is never resent:
-//! it ends with a response or with `Unknown`. No time limit runs while the leader is merely slow: see [`ContactTimeout`].
+//! leader, no connection, refused), it is retried until `leader_wait`. If the leader's answer is lost, this member looks
+//! for the proposal in the entries that it applies ([`crate::store::proposals`]), and resends it only once it cannot be
+//! committed any more. If they do not tell in time, or below level 11, it ends with `Unknown`. No time limit runs while
+//! the leader is merely slow: see [`ContactTimeout`].
 
 use std::error::Error as _;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::level::{FEATURE_LEVEL, LEVEL_11};
 use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version, codec};
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::timeout;
@@ -17,9 +19,10 @@ use tonic::{Code, Status};
 use super::RaftCluster;
 use crate::core::{ContactTimeout, Core, Refusal, not_leading};
 use crate::store::log::MAX_COMMAND;
+use crate::store::proposals::Fate;
 use crate::transport::Purpose;
 use crate::transport::proto::{NotLeader, ProposeReply, ProposeRequest, propose_reply};
-use crate::types::{Outcome, Request};
+use crate::types::{LeaderId, Outcome, ProposalId, Request};
 
 /// Result of one attempt.
 pub(super) enum Attempt {
@@ -52,7 +55,8 @@ impl RaftCluster {
 
     async fn try_until_answered(&self, command: &Command) -> Result<Applied, ProposeError> {
         let level = command.feature_level();
-        let request = Request::encode(command).map_err(|e| ProposeError::Storage(e.to_string()))?;
+        let id = (self.current().feature_level >= LEVEL_11).then(rand::random::<ProposalId>);
+        let request = Request::encode(command, id).map_err(|e| ProposeError::Storage(e.to_string()))?;
         if request.as_bytes().len() > MAX_COMMAND {
             return Err(too_large(request.as_bytes().len()).into());
         }
@@ -80,15 +84,25 @@ impl RaftCluster {
     }
 
     async fn attempt(&self, core: &Core, request: &Request, level: u32) -> Attempt {
-        match core.leader() {
-            None => Attempt::NotExecuted("no leader is known".into()),
-            Some(leader) if leader == core.identity.node_id.0 => self.write(core, request.clone()).await,
-            Some(leader) => self.forward(core, leader, request, level).await,
+        let Some(leader) = core.leader_id() else { return Attempt::NotExecuted("no leader is known".into()) };
+        let search = request.id().map(|id| self.published.state.proposals.search(id, leader));
+        let attempt = if leader.node_id == core.identity.node_id.0 {
+            self.write(core, request.clone(), leader).await
+        } else {
+            self.forward(core, leader, request, level).await
+        };
+        let Attempt::Unknown(why) = attempt else { return attempt };
+        let Some(mut search) = search else { return Attempt::Unknown(why) };
+        let fate = core.wait_with_leader(self.options.leader_wait, search.fate());
+        match core.stopping.run_until_cancelled(fate).await.flatten().flatten() {
+            Some(Fate::Applied(index, answer)) => Attempt::Answered(index, answer),
+            Some(Fate::Lost) => Attempt::NotExecuted("the leader has changed".into()),
+            None => Attempt::Unknown(why),
         }
     }
 
-    /// Writes on this member, which believes that it leads.
-    async fn write(&self, core: &Core, request: Request) -> Attempt {
+    /// Writes on this member, which believes that it is that `leader`.
+    async fn write(&self, core: &Core, request: Request, leader: LeaderId) -> Attempt {
         match core.admit(&request) {
             Ok(()) => {}
             Err(Refusal::NoSpace(why)) => return Attempt::Storage(why),
@@ -100,7 +114,8 @@ impl RaftCluster {
             Ok(guard) => guard,
             Err(attempt) => return attempt,
         };
-        let Some(written) = core.wait_with_leader(self.options.commit_wait, core.batcher.write(request)).await else {
+        let writing = core.batcher.write(request, leader);
+        let Some(written) = core.wait_with_leader(self.options.commit_wait, writing).await else {
             return Attempt::Unknown("no quorum confirmed it in time".into());
         };
         match written {
@@ -118,7 +133,8 @@ impl RaftCluster {
         }
     }
 
-    async fn forward(&self, core: &Core, leader: u64, request: &Request, level: u32) -> Attempt {
+    async fn forward(&self, core: &Core, leader_id: LeaderId, request: &Request, level: u32) -> Attempt {
+        let leader = leader_id.node_id;
         let address = core.address(leader);
         let mut client = match core.dialer.client(leader, &address, Purpose::Proposal) {
             Ok(client) => client,
@@ -129,6 +145,7 @@ impl RaftCluster {
             command: request.as_bytes().clone(),
             feature_level: level,
             sender_level: FEATURE_LEVEL,
+            term: Some(leader_id.term),
         };
         let call = async move { client.propose(message).await };
         match core.while_leads(leader, self.options.commit_wait + GRACE, call).await {
@@ -167,15 +184,17 @@ impl RaftCluster {
     /// Answers a proposal forwarded by another member.
     pub(crate) async fn propose_for(&self, core: &Core, asked: ProposeRequest) -> Result<ProposeReply, Status> {
         use propose_reply::Outcome as Answer;
-        let leader = core.leader();
-        let attempt = match too_new(&self.current(), asked.feature_level) {
-            Err(rejected) => Attempt::Answered(0, Err(rejected)),
-            // One hop only: a member that does not lead says so, and the caller looks for the leader again.
-            Ok(()) if leader != Some(core.identity.node_id.0) => {
-                Attempt::NotExecuted("this member is not the leader".into())
+        let leader = core.leader_id();
+        let attempt = match (too_new(&self.current(), asked.feature_level), leader) {
+            (Err(rejected), _) => Attempt::Answered(0, Err(rejected)),
+            (Ok(()), Some(leader)) if leader.node_id == core.identity.node_id.0 => {
+                let addressed = LeaderId { term: asked.term.unwrap_or(leader.term), ..leader };
+                self.write(core, Request::from_wire(asked.command), addressed).await
             }
-            Ok(()) => self.write(core, Request::from_wire(asked.command)).await,
+            // One hop only: a member that does not lead says so, and the caller looks for the leader again.
+            (Ok(()), _) => Attempt::NotExecuted("this member is not the leader".into()),
         };
+        let leader = leader.map(|leader| leader.node_id);
         let (index, outcome) = match attempt {
             Attempt::Answered(index, Ok(())) => (index, Answer::Applied(true)),
             Attempt::Answered(index, Err(rejected)) => {

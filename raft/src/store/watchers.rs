@@ -11,6 +11,8 @@ use basalt_runtime::Task;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::proposals::Proposals;
+
 /// Shortest time between two wake-ups for a series of edits.
 const INTERVAL: Duration = Duration::from_millis(5);
 
@@ -23,6 +25,7 @@ pub(crate) struct Channels {
     pub(crate) applied: watch::Sender<Version>,
     /// Version of the last change that was not about a single instance. Sent after the `view` that has it.
     pub(crate) settings: watch::Sender<Version>,
+    pub(crate) proposals: Proposals,
 }
 
 #[derive(Debug)]

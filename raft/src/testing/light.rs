@@ -130,10 +130,11 @@ impl LightMember {
     /// Makes one attempt, and returns the index of the entry.
     async fn forward(&self, command: &Command) -> Result<u64, Status> {
         let leader = self.standing().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
-        let request = Request::encode(command).map_err(|error| Status::internal(error.to_string()))?;
+        let request = Request::encode(command, None).map_err(|error| Status::internal(error.to_string()))?;
         let (command, feature_level) = (request.as_bytes().clone(), command.feature_level());
         let mut client = self.dialer.client(leader, "", Purpose::Proposal)?;
-        let proposal = ProposeRequest { from: self.me.0, command, feature_level, sender_level: FEATURE_LEVEL };
+        let proposal =
+            ProposeRequest { from: self.me.0, command, feature_level, sender_level: FEATURE_LEVEL, term: None };
         let reply = client.propose(proposal).await?.into_inner();
         if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));

@@ -1,0 +1,114 @@
+//! Finds this member's proposals in the log, for the case that the leader's answer is lost.
+//!
+//! A proposal can enter the log only under the leader that it was sent to, and that leader's entries precede those of all
+//! later ones. So once an entry of a later leader is applied, a proposal that has not been seen will never be.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use basalt_model::{Applied, Rejected};
+use tokio::sync::oneshot;
+
+use crate::types::{LeaderId, ProposalId};
+
+/// What the log says about a proposal.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// It is in the log at this index, with the answer of apply.
+    Applied(u64, Result<(), Rejected>),
+    /// It is not in the log, and cannot enter it any more.
+    Lost,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    leader: LeaderId,
+    fate: oneshot::Sender<Fate>,
+}
+
+/// The proposals of this member that are under way.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Proposals(Arc<Mutex<BTreeMap<ProposalId, Waiter>>>);
+
+/// The search for one proposal, which ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Search<'a> {
+    proposals: &'a Proposals,
+    id: ProposalId,
+    fate: oneshot::Receiver<Fate>,
+}
+
+impl Proposals {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ProposalId, Waiter>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins to look for a proposal. Must be called before it is sent to `leader`.
+    pub(crate) fn search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
+        let (sender, receiver) = oneshot::channel();
+        self.lock().insert(id, Waiter { leader, fate: sender });
+        Search { proposals: self, id, fate: receiver }
+    }
+
+    /// Records that a proposal of any member was applied.
+    pub(super) fn applied(&self, id: ProposalId, index: u64, answer: &Result<Applied, Rejected>) {
+        if let Some(waiter) = self.lock().remove(&id) {
+            // Its search may be ending right now.
+            let _ = waiter.fate.send(Fate::Applied(index, answer.clone().map(drop)));
+        }
+    }
+
+    /// Records that the log was applied up to an entry of `leader`.
+    pub(super) fn reached(&self, leader: LeaderId) {
+        for (_, waiter) in self.lock().extract_if(.., |_, waiter| waiter.leader < leader) {
+            let _ = waiter.fate.send(Fate::Lost);
+        }
+    }
+
+    /// Records that a snapshot has replaced entries, among which any of the proposals may have been.
+    pub(super) fn skipped(&self) {
+        self.lock().clear();
+    }
+}
+
+impl Search<'_> {
+    /// Waits until the log decides. Returns `None` if it cannot.
+    pub(crate) async fn fate(&mut self) -> Option<Fate> {
+        (&mut self.fate).await.ok()
+    }
+}
+
+impl Drop for Search<'_> {
+    fn drop(&mut self) {
+        self.proposals.lock().remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::Version;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_proposal_is_lost_only_if_all_entries_of_its_leader_were_seen() {
+        let former = LeaderId { term: 3, node_id: 2 };
+        let next = LeaderId { term: 4, node_id: 1 };
+        let proposals = Proposals::default();
+        let mut found = proposals.search([1; 8], former);
+        let mut lost = proposals.search([2; 8], former);
+        let mut skipped = proposals.search([3; 8], next);
+
+        proposals.reached(former);
+        assert_eq!(lost.fate().now_or_never(), None, "its leader may still append it");
+        proposals.applied([1; 8], 7, &Ok(Applied { version: Version(7) }));
+        proposals.reached(next);
+        assert_eq!(found.fate().now_or_never(), Some(Some(Fate::Applied(7, Ok(())))));
+        assert_eq!(lost.fate().now_or_never(), Some(Some(Fate::Lost)));
+
+        proposals.skipped();
+        proposals.reached(LeaderId { term: 5, node_id: 1 });
+        assert_eq!(skipped.fate().now_or_never(), Some(None));
+    }
+}
