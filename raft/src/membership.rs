@@ -32,7 +32,8 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let Some(group) = group(core, &removing) else { return };
     let me = core.identity.node_id.0;
     let mut departed = core.shutdowns.current();
-    departed.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= SILENCE_LIMIT));
+    let silence_limit = SILENCE_LIMIT.max(core.election_max);
+    departed.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= silence_limit));
     let Some(change) = after_shutdowns(view, &group, (me, &departed), |id| core.caught_up(id)) else { return };
     if let Change::SetVoters(voters) = &change
         && !core.quorum_answers(voters).await

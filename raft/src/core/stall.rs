@@ -21,6 +21,11 @@ const PARTS_OF_LEASE: u32 = 5;
 const SHORTEST_LIMIT: Duration = Duration::from_millis(1500);
 const LONGEST_LIMIT: Duration = Duration::from_secs(4);
 
+/// Returns how long a leader may stall. An operator who allows it a longer silence expects hosts that are this slow.
+fn stall_limit(lease: Duration, election_max: Duration) -> Duration {
+    (lease / PARTS_OF_LEASE).clamp(SHORTEST_LIMIT, LONGEST_LIMIT).max(election_max)
+}
+
 /// Measures how long a counter has stood still while it should have advanced.
 #[derive(Debug, Default)]
 struct Standstill {
@@ -58,8 +63,7 @@ impl Core {
             let hanging = disk.tick(writes.ended, writes.is_writing);
             let view = self.published.state.view.borrow().clone();
             let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
-            let limit = (lease / PARTS_OF_LEASE).clamp(SHORTEST_LIMIT, LONGEST_LIMIT);
-            if blocked.max(hanging) < limit {
+            if blocked.max(hanging) < stall_limit(lease, self.election_max) {
                 if std::mem::take(&mut has_resigned) {
                     self.raft.runtime_config().heartbeat(true);
                 }
@@ -87,5 +91,18 @@ impl Core {
         let seen = self.engine_metrics();
         let voters = || seen.membership_config.membership().voter_ids();
         voters().filter(|id| *id != seen.id && self.caught_up(*id)).count() * 2 > voters().count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_may_last_as_long_as_a_silence() {
+        let limit = |lease, election_max| stall_limit(Duration::from_secs(lease), Duration::from_millis(election_max));
+        assert_eq!(limit(5, 500), SHORTEST_LIMIT);
+        assert_eq!(limit(60, 500), LONGEST_LIMIT);
+        assert_eq!(limit(20, 15_000), Duration::from_secs(15));
     }
 }
