@@ -19,8 +19,6 @@ use basalt_runtime::Shutdown;
 use crate::peer::client::PeerClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for the connections that are just being opened with an old certificate, before its CA is no longer trusted.
-const HANDSHAKE_GRACE: Duration = Duration::from_secs(3);
 
 /// Keeps this member's key, its certificate and the CAs that it trusts as the state requires.
 pub(crate) struct Credentials {
@@ -78,7 +76,6 @@ impl Credentials {
                 Stage::Switched
             }
             Stage::Switched => {
-                tokio::time::sleep(HANDSHAKE_GRACE).await;
                 identity.ca_certificate.clone_from(&rotation.authority.certificate);
                 self.install(&identity).await?;
                 Stage::Retired
@@ -120,13 +117,14 @@ impl Credentials {
         Ok(())
     }
 
-    /// Stores the identity, and uses it for all new connections.
+    /// Stores the identity, and uses it for all new connections. Returns once no handshake presents the previous one, so
+    /// that the others can drop its CA.
     async fn install(&self, identity: &NodeIdentity) -> anyhow::Result<()> {
         let server = tls::server_config(identity)?;
         let client = tls::client_config(identity)?;
         self.raft.replace_identity(identity.clone()).await?;
         self.cluster_tls.store(Some(server));
-        self.peers.identify(client);
+        self.peers.replace_identity(client).await;
         Ok(())
     }
 

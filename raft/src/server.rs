@@ -78,6 +78,9 @@ impl Service {
             Caller::WrongCertificate if self.may_lack_certificates() => {
                 level::check(&view, sender_level).map(|()| core)
             }
+            Caller::WrongCertificate if self.0.is_former_certificate(&certificate.0) => {
+                Err(Status::permission_denied("the certificate of this connection was replaced"))
+            }
             Caller::WrongCertificate => {
                 warn!(from, fingerprint = %certificate.0, "rejected a call with the certificate of another member");
                 Err(Status::permission_denied(format!("the certificate does not belong to member {from}")))

@@ -1,6 +1,8 @@
 //! TLS settings of the cluster port: both sides present a certificate of the cluster's CA, over TLS 1.3 only. Refused
 //! certificates are logged with the reason.
 
+mod handshakes;
+
 use std::sync::Arc;
 
 use basalt_model::Fingerprint;
@@ -12,6 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use tracing::warn;
 
+pub use self::handshakes::{Handshake, Handshakes};
 use crate::identity::NodeIdentity;
 use crate::pki::{Error, certificate, fingerprint_of};
 

@@ -1,4 +1,4 @@
-//! The cluster's CA is replaced while the cluster works, and one member crashes.
+//! The cluster's CA is replaced while the cluster works, and a follower or the leader crashes.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -75,6 +75,50 @@ fn the_old_keys_stop_working_and_the_cluster_does_not() {
     second.restart().unwrap();
     for node in &bed.nodes {
         let accepts = || add_profile(node, &format!("after-{}", node.name)).map(Some);
+        wait::until("the member accepts changes", TIMEOUT, accepts).unwrap();
+    }
+
+    bed.wait_online(4).unwrap();
+    rotate_without_warnings(&bed);
+    kill_leader_in_rotation(&bed);
+}
+
+fn rotate_without_warnings(bed: &Testbed) {
+    let log = |node: &Node| std::fs::read_to_string(node.log()).unwrap();
+    let lengths: Vec<usize> = bed.nodes.iter().map(|node| log(node).len()).collect();
+    bed.nodes[0].basalt(&["cluster", "rotate-ca"]).unwrap();
+    // These use the connections that were opened with the old certificates.
+    for node in &bed.nodes {
+        add_profile(node, &format!("quiet-{}", node.name)).unwrap();
+    }
+    for (node, length) in bed.nodes.iter().zip(lengths) {
+        let log = log(node);
+        let is_alarming = |line: &&str| line.contains("WARN") && (line.contains("certificate") || line.contains("CA"));
+        assert_eq!(log[length..].lines().find(is_alarming), None, "{}", node.name);
+    }
+    let records = bed.nodes[0].basalt(&["audit", "--search", "CA"]).unwrap();
+    assert!(records.contains("Replacing the cluster's CA"), "{records}");
+}
+
+fn kill_leader_in_rotation(bed: &Testbed) {
+    let leader = bed.leader().unwrap();
+    let follower = bed.follower().unwrap();
+    let identity = |node: &Node| std::fs::read(node.dir.join("identity/rotated.json")).unwrap();
+    let before: Vec<Vec<u8>> = bed.nodes.iter().map(identity).collect();
+    // A member that does not answer holds the rotation at its first stage, so that the kill is certain to hit it.
+    let held = bed.nodes.iter().find(|node| node.name != leader.name && node.name != follower.name).unwrap();
+    let of_leader = identity(leader);
+    held.freeze().unwrap();
+    let started = follower.api().call("POST", "/1.0/cluster/ca", &serde_json::Value::Null).unwrap();
+    wait::until_true("the leader has a new key", TIMEOUT, || Ok(identity(leader) != of_leader)).unwrap();
+    leader.kill();
+    held.thaw().unwrap();
+    wait::until("another member leads", TIMEOUT, || add_profile(follower, "without-leader").map(Some)).unwrap();
+    leader.start().unwrap();
+    follower.api().finish(&started).unwrap();
+    for (node, before) in bed.nodes.iter().zip(before) {
+        assert_ne!(identity(node), before);
+        let accepts = || add_profile(node, &format!("finally-{}", node.name)).map(Some);
         wait::until("the member accepts changes", TIMEOUT, accepts).unwrap();
     }
 }

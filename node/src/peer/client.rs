@@ -14,6 +14,7 @@ use axum::body::Body;
 use basalt_api::peers::Peers;
 use basalt_model::{Cluster, MemberName, NodeId};
 use basalt_port::PortError;
+use basalt_raft::tls::Handshakes;
 use basalt_remote::https;
 use basalt_runtime::{OnExit, Supervisor, chain};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE};
@@ -38,6 +39,7 @@ pub struct PeerClient {
     supervisor: Supervisor,
     /// `None` until this node has an identity.
     tls: ArcSwapOption<rustls::ClientConfig>,
+    handshakes: Handshakes,
 }
 
 /// An open connection to another member.
@@ -51,12 +53,18 @@ pub(super) struct Connection {
 impl PeerClient {
     /// Creates a client that cannot reach any member until [`PeerClient::identify`] is called.
     pub fn new(cluster: Arc<dyn Cluster>, supervisor: Supervisor) -> Self {
-        PeerClient { cluster, supervisor, tls: ArcSwapOption::empty() }
+        PeerClient { cluster, supervisor, tls: ArcSwapOption::empty(), handshakes: Handshakes::default() }
     }
 
     /// Sets the identity that this node presents to other members.
     pub fn identify(&self, tls: Arc<rustls::ClientConfig>) {
         self.tls.store(Some(tls));
+    }
+
+    /// Replaces the identity, and returns once no handshake presents the old one.
+    pub(crate) async fn replace_identity(&self, tls: Arc<rustls::ClientConfig>) {
+        self.identify(tls);
+        self.handshakes.wait_for_earlier(CONNECT).await;
     }
 
     /// Sends `request`, whose URI is a path, and returns the head of the answer; the body streams.
@@ -72,6 +80,7 @@ impl PeerClient {
         let view = self.cluster.view();
         let member = view.members.get(&node).ok_or_else(|| PortError::Unavailable(format!("no member {node}")))?;
         let gone = |why: String| unreachable(&member.name, &why);
+        let _handshake = self.handshakes.begin();
         let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
         let name = basalt_raft::pki::node_server_name(node);
         let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT).await;

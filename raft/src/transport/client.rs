@@ -108,8 +108,10 @@ impl PeerNetwork {
         let dialer = &*self.dialer;
         let target = self.target;
         let purpose = self.purpose;
-        let opened = self.link.get_mut().open(|| dialer.frames(target, &self.address)).await;
-        let pipeline = opened.and_then(|connection| Pipeline::start(dialer, target, connection, first, requests));
+        let address = self.address.as_str();
+        let opened = self.link.get_mut().open(dialer.generation(), || dialer.frames(target, address)).await;
+        let pipeline =
+            opened.and_then(|connection| Pipeline::start(dialer, target, address, connection, first, requests));
         Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {
             let (answer, rest) = match pipeline? {
                 Ok(mut pipeline) => (pipeline.next().await.transpose()?, Some(Ok(pipeline))),

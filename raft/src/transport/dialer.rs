@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use tracing::{debug, warn};
 
 use super::frames::Frames;
 use super::level::Content;
-use super::link::Connecting;
+use super::link::{Connecting, Connection};
 use super::outage::Outages;
 use super::proto::raft_client::RaftClient;
 use super::proto::{Message, ReadIndexRequest};
@@ -44,8 +45,8 @@ pub(crate) struct Dialer {
     pub(super) me: NodeId,
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and those that offer only frames.
-    grpc: ArcSwap<ClientConfig>,
-    frames: ArcSwap<ClientConfig>,
+    grpc: Arc<Settings>,
+    frames: Arc<Settings>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
     /// Until when a caller on a member waits for what the leader sends.
@@ -53,6 +54,31 @@ pub(crate) struct Dialer {
     /// Members without a vote.
     pub(crate) learners: ArcSwap<BTreeSet<u64>>,
     removed: watch::Sender<bool>,
+}
+
+/// TLS settings that can be replaced, and the handshakes that use them.
+#[derive(Debug)]
+struct Settings {
+    config: ArcSwap<ClientConfig>,
+    /// How often they were replaced.
+    generation: AtomicU64,
+    handshakes: tls::Handshakes,
+}
+
+impl Settings {
+    fn new(config: Arc<ClientConfig>) -> Arc<Self> {
+        Arc::new(Settings {
+            config: ArcSwap::new(config),
+            generation: AtomicU64::new(0),
+            handshakes: tls::Handshakes::default(),
+        })
+    }
+
+    async fn replace(&self, config: Arc<ClientConfig>) {
+        self.config.store(config);
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        self.handshakes.wait_for_earlier(CONNECT).await;
+    }
 }
 
 impl Dialer {
@@ -65,8 +91,8 @@ impl Dialer {
         Dialer {
             me,
             view,
-            grpc: ArcSwap::new(offering(tls, GRPC)),
-            frames: ArcSwap::new(offering(tls, tls::FRAMES)),
+            grpc: Settings::new(offering(tls, GRPC)),
+            frames: Settings::new(offering(tls, tls::FRAMES)),
             channels: Mutex::default(),
             outages: Outages::default(),
             waiting: Mutex::default(),
@@ -75,12 +101,12 @@ impl Dialer {
         }
     }
 
-    /// Uses other TLS settings from now on. Calls that are under way finish on their connections.
-    pub(crate) fn identify(&self, tls: &ClientConfig) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        self.grpc.store(offering(tls, GRPC));
-        self.frames.store(offering(tls, tls::FRAMES));
-        channels.clear();
+    /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on their
+    /// connections.
+    pub(crate) async fn identify(&self, tls: &ClientConfig) {
+        self.grpc.replace(offering(tls, GRPC)).await;
+        self.frames.replace(offering(tls, tls::FRAMES)).await;
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// The address of member `id`; `known` if the state does not have one yet.
@@ -89,13 +115,19 @@ impl Dialer {
         announced.filter(|a| !a.is_empty()).unwrap_or_else(|| known.to_owned())
     }
 
+    /// Rises when the TLS settings for frames are replaced. Members will soon refuse connections of an earlier generation.
+    pub(super) fn generation(&self) -> u64 {
+        self.frames.generation.load(Ordering::SeqCst)
+    }
+
     /// Opens a connection for frames to member `id`.
     pub(super) fn frames(&self, id: u64, known: &str) -> Connecting {
-        let connecting = dial(TlsConnector::from(self.frames.load_full()), id, self.address(id, known));
+        let generation = self.generation();
+        let connecting = dial(Arc::clone(&self.frames), id, self.address(id, known));
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
             let stream = connecting.await.map_err(failed)?;
-            Frames::new(stream.into()).map_err(failed)
+            Ok(Connection::new(Frames::new(stream.into()).map_err(failed)?, generation))
         })
     }
 
@@ -135,9 +167,9 @@ impl Dialer {
     /// A channel that connects on first use, and again after a failure.
     fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
         let host = pki::node_server_name(NodeId(id)).to_str().into_owned();
-        let tls = TlsConnector::from(self.grpc.load_full());
+        let settings = Arc::clone(&self.grpc);
         let connector = tower::service_fn(move |_: Uri| {
-            let connecting = dial(tls.clone(), id, address.clone());
+            let connecting = dial(Arc::clone(&settings), id, address.clone());
             async move {
                 // In a separate task: the call that needs the connection may time out before it is up. The attempt must
                 // continue across calls, or a slow host would never connect.
@@ -209,7 +241,9 @@ fn offering(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
 }
 
 /// Opens a TLS connection to member `id`.
-async fn dial(tls: TlsConnector, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
+async fn dial(settings: Arc<Settings>, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
+    let _handshake = settings.handshakes.begin();
+    let tls = TlsConnector::from(settings.config.load_full());
     let connected = timeout(CONNECT, async {
         let tcp = TcpStream::connect(&address).await?;
         tcp.set_nodelay(true)?;

@@ -16,7 +16,7 @@ use super::{Progress, removed, time_to_send};
 /// Time limit for the next answer while one is due, besides the time to send its message: the member's disk may be slow.
 const REPLY: Duration = Duration::from_secs(2);
 
-pub(super) type Connecting = BoxFuture<'static, Result<Frames, Status>>;
+pub(super) type Connecting = BoxFuture<'static, Result<Connection, Status>>;
 
 #[derive(Default)]
 pub(super) enum Link {
@@ -28,9 +28,13 @@ pub(super) enum Link {
 }
 
 impl Link {
-    /// Returns a usable connection, and connects if there is none. Cancel-safe.
-    pub(super) async fn open(&mut self, connect: impl Fn() -> Connecting) -> Result<&mut Connection, Status> {
-        if matches!(self, Link::Open(connection) if !connection.usable) {
+    /// Returns a usable connection with this `generation` of the TLS settings, and connects if there is none. Cancel-safe.
+    pub(super) async fn open(
+        &mut self,
+        generation: u64,
+        connect: impl Fn() -> Connecting,
+    ) -> Result<&mut Connection, Status> {
+        if matches!(self, Link::Open(connection) if !connection.usable || connection.generation < generation) {
             *self = Link::Closed;
         }
         loop {
@@ -41,7 +45,7 @@ impl Link {
                     let connected = connecting.await;
                     // A future that has failed must not be polled again.
                     *self = Link::Closed;
-                    *self = Link::Open(Box::new(Connection::new(connected?)));
+                    *self = Link::Open(Box::new(connected?));
                 }
             }
         }
@@ -56,11 +60,13 @@ pub(super) struct Connection {
     /// When the oldest of them times out.
     deadline: Instant,
     usable: bool,
+    /// The generation of the TLS settings with which it was opened.
+    pub(super) generation: u64,
 }
 
 impl Connection {
-    fn new(frames: Frames) -> Self {
-        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), usable: true }
+    pub(super) fn new(frames: Frames, generation: u64) -> Self {
+        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), usable: true, generation }
     }
 
     /// Number of messages without an answer.

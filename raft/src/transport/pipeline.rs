@@ -29,6 +29,7 @@ const WINDOW_BYTES: usize = 8 << 20;
 pub(super) struct Pipeline<'a, S> {
     dialer: &'a Dialer,
     target: u64,
+    address: &'a str,
     connection: &'a mut Connection,
     /// `None` once they have ended.
     requests: Option<S>,
@@ -37,6 +38,8 @@ pub(super) struct Pipeline<'a, S> {
     waiting: watch::Receiver<Instant>,
     /// Answers that belong to an earlier stream, which was dropped.
     stale: usize,
+    /// The generation of the TLS settings, read once per round so that all its decisions agree.
+    generation: u64,
 }
 
 impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
@@ -44,14 +47,26 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     pub(super) fn start(
         dialer: &'a Dialer,
         target: u64,
+        address: &'a str,
         connection: &'a mut Connection,
         first: AppendRequest,
         requests: S,
     ) -> Result<Self, Status> {
         let stale = connection.unanswered();
+        let generation = connection.generation;
         let waiting = dialer.waiting(target);
         let outbox = Outbox::new(Instant::now());
-        let mut pipeline = Pipeline { dialer, target, connection, requests: Some(requests), outbox, waiting, stale };
+        let mut pipeline = Pipeline {
+            dialer,
+            target,
+            address,
+            connection,
+            requests: Some(requests),
+            outbox,
+            waiting,
+            stale,
+            generation,
+        };
         if pipeline.has_space() {
             pipeline.send(&first)?
         } else {
@@ -63,6 +78,10 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     /// The member's next answer; `None` when all requests have been answered.
     pub(super) async fn next(&mut self) -> Result<Option<Progress>, Status> {
         while self.requests.is_some() || !self.outbox.is_empty() || self.connection.unanswered() > 0 {
+            self.generation = self.dialer.generation();
+            if self.has_outdated_certificate() && self.connection.unanswered() == 0 {
+                *self.connection = self.dialer.frames(self.target, self.address).await?;
+            }
             let due = self.send_if_due()?;
             let held = due.is_some();
             // All arms are cancel-safe: a stream keeps the items that it has not yielded.
@@ -104,8 +123,15 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         Ok(due)
     }
 
+    /// Such a connection gets no more messages, and is replaced once all are answered.
+    fn has_outdated_certificate(&self) -> bool {
+        self.connection.generation < self.generation
+    }
+
     fn has_space(&self) -> bool {
-        self.connection.unanswered() < WINDOW && self.connection.unanswered_bytes() < WINDOW_BYTES
+        !self.has_outdated_certificate()
+            && self.connection.unanswered() < WINDOW
+            && self.connection.unanswered_bytes() < WINDOW_BYTES
     }
 
     fn send(&mut self, request: &AppendRequest) -> Result<(), Status> {

@@ -1,0 +1,54 @@
+//! Outgoing handshakes that are under way. A member that has replaced its certificate waits for those that still present the
+//! old one, before it lets the others drop the old CA.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+/// The handshakes of one client.
+#[derive(Debug, Default)]
+pub struct Handshakes(Mutex<watch::Sender<()>>);
+
+/// Counts as a handshake until it is dropped.
+#[derive(Debug)]
+pub struct Handshake {
+    _receiver: watch::Receiver<()>,
+}
+
+impl Handshakes {
+    fn lock(&self) -> MutexGuard<'_, watch::Sender<()>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Must be called before the TLS settings are read.
+    pub fn begin(&self) -> Handshake {
+        Handshake { _receiver: self.lock().subscribe() }
+    }
+
+    /// Waits for the handshakes that have begun so far. One that nobody polls any more has failed after its `time_limit`.
+    pub async fn wait_for_earlier(&self, time_limit: Duration) {
+        let earlier = std::mem::take(&mut *self.lock());
+        let _ = tokio::time::timeout(time_limit, earlier.closed()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_earlier_handshakes_are_waited_for() {
+        let handshakes = Handshakes::default();
+        let earlier = handshakes.begin();
+        let mut waiting = pin!(handshakes.wait_for_earlier(Duration::from_secs(1)));
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        let _later = handshakes.begin();
+        drop(earlier);
+        assert_eq!(waiting.now_or_never(), Some(()));
+    }
+}
