@@ -9,6 +9,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
     ("PATCH", "/1.0", "Change server"),
     ("PUT", "/cluster/certificate", "Replace API certificate"),
     ("PUT", "/cluster/web-certificate", "Replace web certificate"),
+    ("POST", "/cluster/ca", "Replace CA"),
     ("POST", "/auth/logins", "Login attempt"),
     ("POST", "/links/inspect", "Open link"),
     ("POST", "/auth/tickets", "Prepare download"),
@@ -115,6 +116,7 @@ mod tests {
             ("POST", "/1.0/storage-pools/{name}/volumes/{kind}", "Create volume"),
             ("POST", "/1.0/profiles/{name}", "Rename or move profile"),
             ("POST", "/1.0/cluster/members/{name}/fence", "Fence"),
+            ("POST", "/1.0/cluster/ca", "Replace CA"),
             ("GET", "", "GET"),
         ] {
             assert_eq!(request(verb, route), text);

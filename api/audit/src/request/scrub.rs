@@ -1,5 +1,6 @@
 //! Keeps values out of records: error texts often repeat the value that they refuse.
 
+use basalt_model::access::Need;
 use basalt_types::audit::Record;
 use serde_json::Value;
 
@@ -43,12 +44,14 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Returns an error without the values, and without quoted text other than the names that `record` has anyway.
+    /// Returns an error without the values, and without quoted text other than the names of rights, and those that
+    /// `record` has anyway.
     pub fn clean(mut self, error: &str, record: &Record) -> String {
         let is_name = |text: &str| {
             text == record.project
                 || record.object.split('/').any(|part| part == text)
                 || record.keys.iter().any(|key| key == text)
+                || Need::ALL.iter().any(|need| need.as_str() == text)
         };
         let mut text = without_quotes(&shortened(error, LONGEST_INPUT), is_name);
         // A value may contain another one.
@@ -92,6 +95,7 @@ mod tests {
             (r#"Instance "c1" of "shop": "x" is no size"#, r#"Instance "c1" of "shop": "…" is no size"#),
             (r#"a: "se\"cret\\" is wrong"#, r#"a: "…" is wrong"#),
             ("a container refuses hunter2 and more, and hunter2", "a container refuses …, and …"),
+            (r#"it needs the right "cluster""#, r#"it needs the right "cluster""#),
             (r#"cut off in "the middle"#, r#"cut off in "…""#),
         ] {
             let mut scrubber = Scrubber::default();
