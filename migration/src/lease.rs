@@ -9,13 +9,11 @@
 pub mod guard;
 pub mod rules;
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use basalt_model::instance::Phase;
 use basalt_model::port::Standing;
-use basalt_model::{ClusterState, InstanceId, NodeId, StateView, Version};
+use basalt_model::{NodeId, Version};
 use basalt_runtime::host_info;
 
 use crate::lease::rules::{Grant, Grants, Lease, Permission};
@@ -25,13 +23,11 @@ use crate::lease::rules::{Grant, Grants, Lease, Permission};
 pub struct Leases {
     grants: Mutex<Grants>,
     own: Mutex<Lease>,
-    /// Guests that were stopped since the lease has ended. Without a leader, that cannot be reported.
-    stopped: Mutex<BTreeSet<InstanceId>>,
 }
 
 impl Default for Leases {
     fn default() -> Self {
-        Leases { grants: Mutex::new(Grants::new(Instant::now())), own: Mutex::default(), stopped: Mutex::default() }
+        Leases { grants: Mutex::new(Grants::new(Instant::now())), own: Mutex::default() }
     }
 }
 
@@ -44,26 +40,9 @@ impl Leases {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn stopped(&self) -> MutexGuard<'_, BTreeSet<InstanceId>> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Corrects the reports of the guests that this member has stopped for its lease.
-    pub fn with_stopped_guests(&self, view: StateView) -> StateView {
-        let stopped = self.stopped().clone();
-        if stopped.is_empty() {
-            return view;
-        }
-        let mut state = ClusterState::clone(&view);
-        for id in stopped {
-            if let Some(mut instance) = state.instances.get_mut(&id)
-                && let Some(report) = &mut instance.report
-                && report.phase.runs()
-            {
-                report.phase = Phase::Stopped;
-            }
-        }
-        StateView::new(view.version, Arc::new(state))
+    /// Whether the leader has renewed this member's lease in time.
+    pub fn is_held(&self) -> bool {
+        matches!(self.permission(), Permission::Run(_))
     }
 
     /// Grants a lease to a member, if this one leads.

@@ -118,9 +118,6 @@ pub async fn run(agent: Arc<dyn Agent>) {
             }
         }
         let may_run_now = matches!(ctx.leases.permission(), Permission::Run(_));
-        if may_run_now {
-            ctx.leases.stopped().clear();
-        }
         if std::mem::replace(&mut may_run, may_run_now) != may_run_now {
             if !may_run_now && !bound.is_empty() {
                 tracing::warn!("no contact with the cluster: stopping the instances that other members may take over");
@@ -216,10 +213,7 @@ pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdi
         Permission::Kill => driver.stop(instance.id, killed).await,
     };
     Verdict::Held(match stopped {
-        Ok(()) | Err(Error::NotFound { .. }) => {
-            ctx.leases.stopped().insert(instance.id);
-            Pass::Done
-        }
+        Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
         Err(error) => Pass::Later(error.into()),
     })
 }
@@ -227,13 +221,12 @@ pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdi
 #[cfg(test)]
 mod tests {
     use basalt_model::command::WarningCommand;
-    use basalt_model::instance::{Phase, Placement, Report};
+    use basalt_model::instance::Placement;
     use basalt_model::member::{Health, Role};
     use basalt_model::warning::{Cause, Kind};
-    use basalt_model::{Epoch, Generation, NodeId, Timestamp, Version, WarningId, testing};
+    use basalt_model::{Epoch, NodeId, Timestamp, WarningId, testing};
 
     use super::*;
-    use crate::lease::Leases;
 
     const KEEPER: NodeId = NodeId(2);
 
@@ -289,26 +282,5 @@ mod tests {
         assert!(!is_bound(&state, &web));
         web.pending.guarded = Some(Epoch(1));
         assert!(is_bound(&state, &web), "the cluster still relies on it");
-    }
-
-    #[test]
-    fn a_guest_that_was_stopped_for_the_lease_is_not_shown_as_running() {
-        let (mut state, mut web) = protected();
-        web.report = Some(Report {
-            epoch: Epoch(1),
-            generation: Generation(1),
-            phase: Phase::Running,
-            made: true,
-            request: 0,
-            reason: None,
-            at: Timestamp(1),
-        });
-        state.instances.insert(web.id, web.clone());
-        let view = StateView::new(Version(1), Arc::new(state));
-        let leases = Leases::default();
-        let runs = || leases.with_stopped_guests(view.clone()).instances.get(&web.id).unwrap().runs();
-        assert!(runs());
-        leases.stopped().insert(web.id);
-        assert!(!runs());
     }
 }

@@ -1,18 +1,102 @@
-//! The state as the API shows it. A member that has lost its lease cannot report the guests that it has stopped, but knows
-//! of them.
+//! The state as the API shows it. A member that cannot reach a quorum cannot report what happens to its guests: they exit,
+//! are stopped for the lease, or were lost in a reboot. It then looks at them itself, and corrects their last reports.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use basalt_driver::{Drivers, State};
 use basalt_migration::lease::Leases;
+use basalt_model::instance::{Instance, Phase, Placement, Report};
 use basalt_model::port::Standing;
-use basalt_model::{Applied, Cluster, Command, ProposeError, ReadError, StateView, Version};
+use basalt_model::{Applied, Cluster, ClusterState, Command, InstanceId, ProposeError, ReadError, StateView, Version};
+use basalt_runtime::Shutdown;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The true phase of a guest. It counts only as long as the wrong report is the last one.
+#[derive(Debug)]
+struct Correction {
+    report: Report,
+    phase: Phase,
+}
 
 /// A cluster whose unconfirmed state has the true phase of this member's guests.
 #[derive(Debug)]
 pub struct WithOwnGuests {
-    pub cluster: Arc<dyn Cluster>,
-    pub leases: Arc<Leases>,
+    cluster: Arc<dyn Cluster>,
+    corrections: ArcSwap<BTreeMap<InstanceId, Correction>>,
+}
+
+impl WithOwnGuests {
+    pub fn new(cluster: Arc<dyn Cluster>) -> Self {
+        WithOwnGuests { cluster, corrections: ArcSwap::default() }
+    }
+
+    /// Keeps the corrections current until shutdown. The agent cannot: it does not begin without a quorum.
+    pub async fn watch(self: Arc<Self>, drivers: Drivers, leases: Arc<Leases>, shutdown: Shutdown) {
+        let watching = async {
+            let mut was_isolated = false;
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                // The lease also ends for a member that hears the leader, but is not heard.
+                let is_isolated = self.cluster.standing().stale || !leases.is_held();
+                // An election is over before the second look.
+                let corrections =
+                    if is_isolated && was_isolated { self.inspect(&drivers).await } else { BTreeMap::new() };
+                self.corrections.store(Arc::new(corrections));
+                was_isolated = is_isolated;
+            }
+        };
+        shutdown.token().run_until_cancelled(watching).await;
+    }
+
+    async fn inspect(&self, drivers: &Drivers) -> BTreeMap<InstanceId, Correction> {
+        let view = self.cluster.view();
+        let instances: Vec<&Instance> = view.living_on(self.cluster.standing().me).collect();
+        let mut corrections = BTreeMap::new();
+        for instance in instances {
+            if let Some(correction) = correction(drivers, instance).await {
+                corrections.insert(instance.id, correction);
+            }
+        }
+        corrections
+    }
+
+    fn corrected(&self, view: StateView) -> StateView {
+        let corrections = self.corrections.load();
+        if corrections.is_empty() {
+            return view;
+        }
+        let mut state = ClusterState::clone(&view);
+        for (id, correction) in corrections.iter() {
+            if let Some(mut instance) = state.instances.get_mut(id)
+                && let Some(report) = &mut instance.report
+                && *report == correction.report
+            {
+                report.phase = correction.phase;
+            }
+        }
+        StateView::new(view.version, Arc::new(state))
+    }
+}
+
+/// Compares a guest with its last report. One that is being moved is left to its move.
+async fn correction(drivers: &Drivers, instance: &Instance) -> Option<Correction> {
+    if !matches!(instance.placement, Placement::On { .. }) {
+        return None;
+    }
+    let report = instance.current_report()?;
+    let guest = drivers.of(instance)?.inspect(instance.id).await.ok()?;
+    let phase = match guest.map(|guest| guest.state) {
+        Some(State::Running) => Phase::Running,
+        Some(State::Frozen) => Phase::Frozen,
+        Some(State::Stopped) | None => Phase::Stopped,
+    };
+    let is_wrong = phase != report.phase && (phase.runs() || report.phase.runs());
+    is_wrong.then(|| Correction { report: report.clone(), phase })
 }
 
 #[async_trait]
@@ -22,7 +106,7 @@ impl Cluster for WithOwnGuests {
     }
 
     fn view(&self) -> StateView {
-        self.leases.with_stopped_guests(self.cluster.view())
+        self.corrected(self.cluster.view())
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
@@ -30,11 +114,11 @@ impl Cluster for WithOwnGuests {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        self.leases.with_stopped_guests(self.cluster.changed_since(version).await)
+        self.corrected(self.cluster.changed_since(version).await)
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
-        self.leases.with_stopped_guests(self.cluster.settings_changed_since(version).await)
+        self.corrected(self.cluster.settings_changed_since(version).await)
     }
 
     fn standing(&self) -> Standing {

@@ -99,7 +99,10 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
-    let shown: Arc<dyn Cluster> = Arc::new(WithOwnGuests { cluster: cluster.clone(), leases: leases.clone() });
+    let own_guests = Arc::new(WithOwnGuests::new(cluster.clone()));
+    let watching = own_guests.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
+    supervisor.spawn("own guests", basalt_runtime::OnExit::Fatal, watching);
+    let shown: Arc<dyn Cluster> = own_guests;
     let tasks = tasks((&shown, &pools, &peers), &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
