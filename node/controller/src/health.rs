@@ -13,6 +13,7 @@ use basalt_migration::lease;
 use basalt_model::access::login::LoginCommand;
 use basalt_model::command::{AccessCommand, IdentityCommand, MemberCommand};
 use basalt_model::decision::warning;
+use basalt_model::level::LEVEL_11;
 use basalt_model::member::{self, Health, Member};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{Cluster, Command, NodeId, StateView, Timestamp, WarningId, keys};
@@ -219,6 +220,14 @@ impl MemberHealth {
 
     async fn remove_expired_tokens(&self, view: &StateView) {
         let at = self.clock.now();
+        if view.feature_level >= LEVEL_11 && view.tokens.values().any(|token| token.expires_at == Timestamp::NEVER) {
+            let expires_at = at.plus_secs(keys::cluster::CORE_REMOTE_TOKEN_EXPIRY.of(&view.config));
+            if let Err(error) =
+                self.cluster.propose(Command::Identity(IdentityCommand::LimitTokens { expires_at })).await
+            {
+                tracing::debug!(%error, "cannot give an expiry to the tokens that have none yet");
+            }
+        }
         let tokens = view.tokens.values().any(|token| token.expired(at));
         let tokens = tokens.then_some(Command::Identity(IdentityCommand::DropExpired { at }));
         let logins = view.access.logins.any_expired(at).then_some(LoginCommand::DropExpired { at });

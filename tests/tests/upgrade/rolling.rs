@@ -135,6 +135,7 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     let writes = Writes::start(&bed, "busybox");
     basalt(first, "project create tenant -c restricted=true -c features.images=false -c features.profiles=false");
     basalt(first, "launch busybox customer --project tenant");
+    basalt(first, "trust token forgotten");
     let before = guests(&bed).unwrap();
     assert_eq!(before.len(), 4);
 
@@ -142,6 +143,7 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     let check = ["env", &directory, text(testbed::basalt()), "cluster", "upgrade-check", "--format", "csv"];
     let changes = basalt_tests::host::run(&check).unwrap();
     assert!(changes.contains("project tenant,") && changes.contains("restricted.networks.reachable"), "{changes}");
+    assert!(changes.contains("trust token forgotten,"), "{changes}");
 
     let nothing_is_lost = || {
         bed.wait_online(3).unwrap();
@@ -181,6 +183,11 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     exchange(last, current);
     nothing_is_lost();
     wait::until_true("the level has risen", SOON, || Ok(feature_level(&last.api())? == CURRENT_LEVEL)).unwrap();
+    wait::until_true("the old token has an expiry", SOON, || {
+        let tokens = basalt(last, "trust list-tokens --format csv");
+        Ok(tokens.contains("forgotten") && !tokens.contains("never"))
+    })
+    .unwrap();
     a_day(&bed, last, 4);
     nothing_is_lost();
     drop(writes);

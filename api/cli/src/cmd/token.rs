@@ -61,6 +61,12 @@ async fn all(client: &Client, whose: For) -> Result<Vec<Token>> {
     Ok(operations.iter().filter_map(|operation| Token::of(operation, whose)).collect())
 }
 
+/// Returns the names of the clients whose tokens do not expire.
+pub(super) async fn without_expiry(client: &Client) -> Result<Vec<String>> {
+    let tokens = all(client, For::Client).await?.into_iter();
+    Ok(tokens.filter(|token| output::time(&token.expires_at).is_empty()).map(|token| token.name).collect())
+}
+
 pub(super) async fn list(client: &Client, whose: For, output: Output) -> Result<()> {
     let tokens = all(client, whose).await?;
     output.list(&tokens, || {

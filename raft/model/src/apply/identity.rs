@@ -5,7 +5,7 @@ use crate::access::{IdentityId, Method};
 use crate::change::{Change, Held};
 use crate::command::IdentityCommand;
 use crate::identity::{Certificate, Grant, Token};
-use crate::level::LEVEL_9;
+use crate::level::{LEVEL_9, LEVEL_11};
 use crate::{ClusterState, Fingerprint, ProjectName, Rejected, Timestamp, TokenId};
 
 impl Change for IdentityCommand {
@@ -63,6 +63,15 @@ impl Change for IdentityCommand {
                 state.tokens.retain(|_, token| !token.expired(*at));
                 Ok(())
             }
+            IdentityCommand::LimitTokens { expires_at } => {
+                let unlimited = state.tokens.values().filter(|token| token.expires_at == Timestamp::NEVER);
+                let limited: Vec<Token> =
+                    unlimited.map(|token| Token { expires_at: *expires_at, ..token.clone() }).collect();
+                for token in limited {
+                    state.tokens.insert(token.id, token);
+                }
+                Ok(())
+            }
             IdentityCommand::ReplaceCertificate { old, new, certificate } => {
                 let held = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
@@ -80,6 +89,7 @@ impl Change for IdentityCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
+            IdentityCommand::LimitTokens { .. } => LEVEL_11,
             IdentityCommand::ReplaceCertificate { .. } => LEVEL_9,
             IdentityCommand::AddToken(_)
             | IdentityCommand::RevokeToken(_)

@@ -31,4 +31,8 @@ pub enum IdentityCommand {
         /// PEM.
         certificate: String,
     },
+    /// Level 11: gives an expiry to the tokens that have none, as those of release 0.1.0.
+    LimitTokens {
+        expires_at: Timestamp,
+    },
 }

@@ -81,6 +81,7 @@ pub(super) fn label(command: &Command) -> (&'static str, &'static str) {
                 IdentityCommand::RemoveCertificate(_) => "RemoveCertificate",
                 IdentityCommand::DropExpired { .. } => "DropExpired",
                 IdentityCommand::ReplaceCertificate { .. } => "ReplaceCertificate",
+                IdentityCommand::LimitTokens { .. } => "LimitTokens",
             },
         ),
         C::Instance(c) => (
@@ -291,7 +292,7 @@ pub(super) const VARIANTS: [(&str, usize); 21] = [
     ("failover", 5),
     ("login", 6),
     ("member", 13),
-    ("identity", 8),
+    ("identity", 9),
     ("instance", 27),
     ("image", 10),
     ("profile", 4),
