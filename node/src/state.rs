@@ -14,6 +14,7 @@
 mod credentials;
 mod file;
 mod forget;
+mod grants;
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -98,6 +99,7 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
     forget::outdated(&mut replica.state);
     let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
     reported.push_str(&credentials::advice(&disabled));
+    reported.push_str(&grants::withdraw(&mut replica.state));
     StorageHost::name_again(state_dir, &storage)?;
     replica.restore(options)?;
     Ok(reported)

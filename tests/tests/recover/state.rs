@@ -220,7 +220,7 @@ fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
     assert_eq!(mappings(), json!([{"name": "staff", "groups": ["admins"]}]));
 
     run("recover --yes").unwrap();
-    assert!(ruleset(node).contains(mac));
+    assert!(ruleset(node).contains(mac), "the guest that was recovered last has displaced the filters of the other");
     for edit in edits {
         run(edit).unwrap();
     }

@@ -1,0 +1,40 @@
+//! Access in a restored state that needs no stored credential, so that disabling those does not end it. Any of it may have
+//! been revoked since the backup.
+
+use basalt_model::ClusterState;
+use basalt_model::keys::cluster::CORE_METRICS_AUTHENTICATION;
+
+/// Withdraws this access. Returns the lines that say how to grant it again, if there was any.
+pub(super) fn withdraw(state: &mut ClusterState) -> String {
+    let mut commands = Vec::new();
+    // A user who first logs in after the backup gets a new identity, which is not disabled.
+    for (name, mapping) in std::mem::take(&mut state.access.provider_groups).iter() {
+        let groups: String =
+            mapping.groups.iter().map(|group| format!(" --group {}", quoted(group.as_str()))).collect();
+        commands.push(format!("auth identity-provider-group create{groups} -- {}", quoted(name)));
+    }
+    let public: Vec<_> = state.images.iter().filter(|(_, image)| image.public).map(|(key, _)| key.clone()).collect();
+    for key in public {
+        if let Some(image) = state.images.get_mut(&key) {
+            image.public = false;
+            commands.push(format!("image edit {} --project {}  # public: true", image.fingerprint, image.project));
+        }
+    }
+    if !CORE_METRICS_AUTHENTICATION.of(&state.config) {
+        state.config.remove(CORE_METRICS_AUTHENTICATION.name());
+        commands.push(format!("config set {}=false", CORE_METRICS_AUTHENTICATION.name()));
+    }
+    if commands.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nGroups of the identity provider and anonymous callers have lost their access, as it may have been revoked since. \
+         Grant again what should still apply:\n  basalt {}",
+        commands.join("\n  basalt ")
+    )
+}
+
+/// Quotes a word for the shell.
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
