@@ -27,7 +27,8 @@ pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<Instan
 }
 
 /// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first,
-/// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds.
+/// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds. The member
+/// of a confirmed plan is preferred.
 pub fn successors(
     view: &ClusterState,
     liveness: &dyn Liveness,
@@ -47,6 +48,12 @@ pub fn successors(
             return (id, chosen.clone());
         }
         let kept = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
+        let planned = view.instances.get(&id).and_then(|instance| view.planned_member(instance));
+        if let Some(copy) = kept.iter().find(|(keeper, _)| Some(*keeper) == planned)
+            && let Ok(node) = successor(&mut board, &request, &[*copy])
+        {
+            return (id, Ok(node));
+        }
         (id, successor(&mut board, &request, kept))
     };
     ids.into_iter().zip(requests).map(choose).collect()
@@ -65,7 +72,9 @@ fn of_group(
         })
     };
     let (_, requests) = requests(board.view, &group.instances);
-    group::book(board, &requests, age).map_err(|reasons| match reasons.is_empty() {
+    let planned = board.view.planned_member(group.first());
+    let rank = |node: NodeId| age(node).map(|age| if Some(node) == planned { 0 } else { age + 1 });
+    group::book(board, &requests, rank).map_err(|reasons| match reasons.is_empty() {
         true => "no member that is online has copies of all instances that share its storage volumes".to_owned(),
         false => reasons.join("; "),
     })

@@ -3,6 +3,7 @@
 use basalt_types::cluster::{
     Cluster, Group, GroupPut, JoinToken, Member, MemberName, MemberPut, MemberState, MemberStatePost, Put,
 };
+use basalt_types::migration::Plan;
 use basalt_types::operation::Operation;
 use basalt_types::resources::Resources;
 use basalt_types::server::{self, Server};
@@ -94,9 +95,15 @@ impl Client {
     }
 
     /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or has others take over
-    /// from a lost one (`fence`).
-    pub async fn member_action(&self, name: &str, action: &str, mode: &str) -> Result<Operation> {
-        let body = MemberStatePost { action: action.to_owned(), mode: mode.to_owned() };
+    /// from a lost one (`fence`). With a `plan`, it does that or nothing.
+    pub async fn member_action(
+        &self,
+        name: &str,
+        action: &str,
+        mode: &str,
+        plan: Option<Vec<Plan>>,
+    ) -> Result<Operation> {
+        let body = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan };
         self.start(Method::POST, members().segment(name).segment("state"), Some(&body)).await
     }
 

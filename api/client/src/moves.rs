@@ -1,6 +1,6 @@
 //! Moves of instances: those in progress, plans of others, and moves that even out the use of the members.
 
-use basalt_types::cluster::MemberStatePost;
+use basalt_types::cluster::{MemberStatePost, RebalancePost};
 use basalt_types::instance::Rename;
 use basalt_types::migration::{Migration, Plan};
 use basalt_types::operation::Operation;
@@ -62,7 +62,7 @@ impl Client {
 
     async fn plan_action(&self, member: &str, action: &str, mode: &str) -> Result<Vec<Plan>> {
         let call = self.call(Method::POST, Path::of("cluster/members").segment(member).segment("plan"));
-        let wanted = MemberStatePost { action: action.to_owned(), mode: mode.to_owned() };
+        let wanted = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan: None };
         self.reply(call.json(encode(&wanted)?)).await?.metadata()
     }
 
@@ -71,8 +71,8 @@ impl Client {
         self.get(rebalance()).await
     }
 
-    /// Starts to move running instances from the fullest members to others.
-    pub async fn rebalance(&self) -> Result<Operation> {
-        self.start(Method::POST, rebalance(), None::<&()>).await
+    /// Starts to move running instances from the fullest members to others, or to make the moves of a `plan`.
+    pub async fn rebalance(&self, plan: Option<Vec<Plan>>) -> Result<Operation> {
+        self.start(Method::POST, rebalance(), Some(&RebalancePost { plan })).await
     }
 }

@@ -1,6 +1,7 @@
 //! The cluster as a whole: create, join, leave.
 
 pub mod ca_rotation;
+mod confirmed;
 mod evacuation;
 mod fence;
 pub mod group;

@@ -91,6 +91,31 @@ async fn others_take_over_from_a_fenced_member() {
 }
 
 #[tokio::test]
+async fn a_fence_carries_out_its_plan_or_nothing() {
+    let world = World::of(3).await;
+    world.create_on("web", true, "?target=node2").await;
+    let id = find(&world, "web").id;
+    world.propose(Command::Instance(InstanceCommand::SetStandbys { id, nodes: [NodeId(1), KEEPER].into() })).await;
+    world.propose(offline(2)).await;
+    let set_copies = |copies: &[(NodeId, u64)]| world.telemetry.4.lock().unwrap().insert(id, copies.to_vec());
+    set_copies(&[(NodeId(1), 100), (KEEPER, 5)]);
+    let shown = ask(&world, "plan").await.ok();
+    assert_eq!(reported(&shown, "web").0, "node3");
+    let body = json!({"action": "fence", "plan": shown});
+    let fence = async || world.client().post(&format!("{MEMBER}/state"), body.clone()).await;
+
+    set_copies(&[(NodeId(1), 5)]);
+    assert!(fence().await.error(409).contains("out of date for instance web"));
+    assert!(!world.state().is_fenced(LOST));
+
+    set_copies(&[(NodeId(1), 5), (KEEPER, 100)]);
+    fence().await.ok();
+    assert_eq!(world.state().planned_member(&find(&world, "web")), Some(KEEPER));
+    world.propose(Command::Member(MemberCommand::SetHealth { id: LOST, health: Health::Online })).await;
+    assert_eq!(world.state().planned_member(&find(&world, "web")), None);
+}
+
+#[tokio::test]
 async fn the_plan_promises_no_takeover_without_a_majority() {
     let world = World::of(2).await;
     world.create_on("web", true, "?target=node2").await;

@@ -150,6 +150,9 @@ pub struct MemberStatePost {
     pub action: String,
     /// `auto`, `migrate`, `stop` or `force-stop`; empty to follow `cluster.evacuate` of each instance.
     pub mode: String,
+    /// Carries out this result of `POST …/plan`, or does nothing if it is out of date. Without it, targets are chosen now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Vec<super::migration::Plan>>,
 }
 
 /// `POST /1.0/cluster/rebalance`.

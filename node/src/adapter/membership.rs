@@ -133,6 +133,7 @@ impl Membership for NodeMembership {
             awaited: false,
             duty: Duty::Active,
             order: None,
+            planned: Default::default(),
             health: Health::Online,
             failure_domain: "default".into(),
             description: String::new(),

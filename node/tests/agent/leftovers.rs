@@ -17,7 +17,11 @@ impl Node {
         let health = if is_off { Health::Offline { since: Timestamp(1) } } else { Health::Online };
         apply(Command::Member(MemberCommand::SetHealth { id: ME, health }));
         if is_off {
-            apply(Command::Failover(FailoverCommand::Fence { node: ME, at: Timestamp(1) }));
+            apply(Command::Failover(FailoverCommand::Fence {
+                node: ME,
+                at: Timestamp(1),
+                planned: Default::default(),
+            }));
         }
     }
 }

@@ -215,6 +215,12 @@ impl ClusterState {
         key.read(self.config_value(&instance.project, &instance.spec, key.name()))
     }
 
+    /// Returns the member that a confirmed plan names for an instance whose owner is evacuated or fenced.
+    pub fn planned_member(&self, instance: &Instance) -> Option<NodeId> {
+        let (owner, _) = instance.placement.owner()?;
+        self.members.get(&owner)?.planned.get(&instance.id).copied()
+    }
+
     /// Whether an operator has said that the member of the instance is off.
     pub fn is_off(&self, instance: &Instance) -> bool {
         instance.placement.owner().is_some_and(|(owner, _)| self.is_fenced(owner))

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cpu::CpuModel;
 use crate::evacuation::Order;
 use crate::warning::{Cause, Kind};
-use crate::{Fingerprint, GroupName, MemberName, NodeId, Timestamp};
+use crate::{Fingerprint, GroupName, InstanceId, MemberName, NodeId, Timestamp};
 
 /// Description of a host, sent by its agent at startup and when it changes. Never contains telemetry.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -101,6 +101,9 @@ pub enum Health {
     },
 }
 
+/// The member that a plan names for each instance. Another one is chosen only if that cannot take it any more.
+pub type PlannedMembers = BTreeMap<InstanceId, NodeId>;
+
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
@@ -122,6 +125,9 @@ pub struct Member {
     /// Evacuation or restore in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
+    /// Level 11: where its instances go in the present evacuation or fence, if the operator has confirmed a plan.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub planned: PlannedMembers,
     pub health: Health,
     pub failure_domain: String,
     pub description: String,

@@ -46,6 +46,7 @@ pub fn member(id: NodeId, name: &str) -> Member {
         awaited: false,
         duty: Duty::Active,
         order: None,
+        planned: Default::default(),
         health: Health::Online,
         failure_domain: "default".into(),
         description: String::new(),

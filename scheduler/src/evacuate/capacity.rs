@@ -19,7 +19,7 @@ use crate::place::choose;
 use crate::{Request, filter, group};
 
 /// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses again for those
-/// that are left.
+/// that are left, unless the operator has confirmed a plan.
 #[derive(Debug, Clone, Default)]
 pub struct Destinations(BTreeMap<NodeId, Chosen>);
 
@@ -70,7 +70,8 @@ pub(super) fn ways<'a>(
     let (mut capacities, requests) = Capacities::new(view, liveness, &instances);
     let all = instances.into_iter().zip(requests);
     all.map(|(instance, request)| {
-        (instance, action(view, instance, mode, || capacities.find((instance, &request?), None)))
+        let planned = view.planned_member(instance);
+        (instance, action(view, instance, mode, || capacities.find((instance, &request?), planned)))
     })
     .collect()
 }

@@ -1,11 +1,12 @@
 //! What is foretold of evacuations and restores.
 
+use basalt_model::command::MemberCommand;
 use basalt_model::cpu::CpuModel;
-use basalt_model::evacuation::{Mode, Task};
+use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::instance::Kind;
 use basalt_model::member::Health;
-use basalt_model::{NodeId, Timestamp, testing};
-use basalt_scheduler::{Guest, forecast, forecast_return};
+use basalt_model::{Command, NodeId, Timestamp, testing};
+use basalt_scheduler::{Destinations, Guest, forecast, forecast_return};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, NODES, World, no};
@@ -186,4 +187,18 @@ fn a_forecast_knows_of_standby_copies() {
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
     assert_eq!(world.at("a"), (3, true));
+}
+
+#[test]
+fn a_confirmed_plan_outlasts_the_leader() {
+    let mut world = World::new();
+    let id = world.add("a", 1, true, no(), no());
+    assert_eq!(forecast(&world.0, &Idle, NodeId(1), Mode::Own)[0].to, Some(NodeId(2)));
+    let order = Order { task: Task::Evacuate(Mode::Own), at: Timestamp(world.1) };
+    world.ok(Command::Member(MemberCommand::Order { id: NodeId(1), order, planned: [(id, NodeId(3))].into() }));
+    world.plan();
+    world.2 = Destinations::default();
+    world.work();
+    assert_eq!(world.at("a"), (3, true));
+    assert!(world.0.members.values().all(|member| member.planned.is_empty()));
 }

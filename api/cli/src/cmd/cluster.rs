@@ -65,8 +65,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "MODE", value_parser = ["migrate", "stop", "force-stop"])]
         action: Option<String>,
         /// Only list the planned action for each instance
-        #[arg(long)]
+        #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
+        #[command(flatten)]
+        saved: plan::Saved,
         #[command(flatten)]
         output: Output,
     },
@@ -74,8 +76,10 @@ pub(crate) enum Command {
     Restore {
         name: String,
         /// Only list the planned action for each instance
-        #[arg(long)]
+        #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
+        #[command(flatten)]
+        saved: plan::Saved,
         #[command(flatten)]
         output: Output,
     },
@@ -90,8 +94,10 @@ pub(crate) enum Command {
     /// do those that would have to be stopped.
     Rebalance {
         /// Only list the planned moves
-        #[arg(long)]
+        #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
+        #[command(flatten)]
+        saved: plan::Saved,
         #[command(flatten)]
         output: Output,
     },
@@ -174,7 +180,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Fence(command) => return fence::run(context, command).await,
         Command::UpgradeCheck { output } => return Box::pin(upgrade_check::run(context, output)).await,
         Command::List { output } => return list(context, output).await,
-        Command::Rebalance { plan, output } => return rebalance(context, plan, output).await,
+        Command::Rebalance { plan, saved, output } => return rebalance(context, plan, &saved, output).await,
         Command::ListTokens { output } => return token::list(&context.client()?, token::For::Member, output).await,
         Command::RevokeToken { name } => {
             token::revoke(&context.client()?, token::For::Member, &name).await?;
@@ -221,18 +227,18 @@ async fn member(context: &Context, command: Command) -> Result<()> {
             client.remove_member(&name, force).await?;
             context.say(format!("Removed {name}"))
         }
-        Command::Evacuate { name, action, plan, output } => {
+        Command::Evacuate { name, action, plan, saved, output } => {
             let mode = action.unwrap_or_default();
             if plan {
                 return plan::list(client.plan_evacuation(&name, &mode).await?, output);
             }
-            let operation = client.member_action(&name, "evacuate", &mode).await?;
+            let operation = client.member_action(&name, "evacuate", &mode, saved.read().await?).await?;
             evacuation::follow(context, &operation, [format!("Evacuating {name}"), format!("Evacuated {name}")], output)
                 .await
         }
-        Command::Restore { name, plan: true, output } => plan::list(client.plan_restore(&name).await?, output),
-        Command::Restore { name, output, .. } => {
-            let operation = client.member_action(&name, "restore", "").await?;
+        Command::Restore { name, plan: true, output, .. } => plan::list(client.plan_restore(&name).await?, output),
+        Command::Restore { name, saved, output, .. } => {
+            let operation = client.member_action(&name, "restore", "", saved.read().await?).await?;
             evacuation::follow(context, &operation, [format!("Restoring {name}"), format!("Restored {name}")], output)
                 .await
         }
@@ -312,12 +318,13 @@ async fn list(context: &Context, output: Output) -> Result<()> {
     })
 }
 
-async fn rebalance(context: &Context, plan: bool, output: Output) -> Result<()> {
+async fn rebalance(context: &Context, plan: bool, saved: &plan::Saved, output: Output) -> Result<()> {
     let client = context.client()?;
     if plan {
         return plan::list(client.plan_rebalance().await?, output);
     }
-    let ended = context.follow(&client, &client.rebalance().await?, "Rebalancing").await?;
+    let operation = client.rebalance(saved.read().await?).await?;
+    let ended = context.follow(&client, &operation, "Rebalancing").await?;
     match ended.metadata.as_ref().and_then(|metadata| metadata.get("moved")?.as_u64()) {
         Some(1..) => context.say("Moved instances: see `basalt list`"),
         Some(0) | None => context.say("There is nothing to move"),

@@ -6,27 +6,30 @@
 mod events;
 mod results;
 
-use basalt_model::Command;
 use basalt_model::command::MemberCommand;
 use basalt_model::evacuation::{Mode, Order, Task};
-use basalt_model::member::{Health, Member};
+use basalt_model::instance::Instance;
+use basalt_model::member::{Health, Member, PlannedMembers};
+use basalt_model::{Command, StateView};
 use basalt_port::clock;
 use basalt_scheduler::{Forecast, Guest};
 use basalt_types::cluster::MemberStatePost;
 use basalt_types::migration as wire;
 use serde_json::{Map, json};
 
+use super::confirmed;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::migrate;
 use crate::operation::New;
 use crate::outcome::{self, Outcome, Shown};
-use crate::{render, wait};
+use crate::render::{self, Live};
+use crate::wait;
 
 /// Executes the requested action as an operation.
 ///
 /// # Errors
-/// The action or the mode is unknown or impossible, or the member is offline.
+/// The action or the mode is unknown or impossible, the member is offline, or the plan is out of date.
 pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> Outcome {
     let mode = mode(&body.mode)?;
     let (task, description, event) = match body.action.as_str() {
@@ -36,9 +39,16 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
         other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
     };
     reachable(&member)?;
-    let forecast = forecast(&call, &member, task);
+    let planned = match &body.plan {
+        Some(shown) => confirmed::planned_members(&call.view, member.id, shown, |view| {
+            let plans = plans(view, forecast(&call, view, &member, task), &Live::default());
+            plans.into_iter().map(|(_, plan)| plan).collect()
+        })?,
+        None => PlannedMembers::new(),
+    };
+    let forecast = forecast(&call, &confirmed::with_planned(&call.view, member.id, planned.clone()), &member, task);
     let order = Order { task, at: clock::now() };
-    call.propose(Command::Member(MemberCommand::Order { id: member.id, order })).await?;
+    call.propose(Command::Member(MemberCommand::Order { id: member.id, order, planned })).await?;
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
     let new = New { description, resources, ..New::default() };
     call.start(new, move |call, handle| async move {
@@ -63,28 +73,32 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
     };
     reachable(&member)?;
-    let forecast = forecast(&call, &member, task);
+    let view = confirmed::with_planned(&call.view, member.id, PlannedMembers::new());
+    let forecast = forecast(&call, &view, &member, task);
     let live = call.ports.telemetry.live().await;
+    outcome::shown(migrate::plan::with_sizes(&call, plans(&view, forecast, &live)).await)
+}
+
+fn plans<'a>(view: &'a StateView, forecast: Vec<Forecast>, live: &Live) -> Vec<(&'a Instance, wire::Plan)> {
     let plan = |reported: Forecast| {
-        let instance = call.view.instances.get(&reported.id)?;
-        let known = render::plan(&call.view, instance, &live);
+        let instance = view.instances.get(&reported.id)?;
+        let known = render::plan(view, instance, live);
         let known = match reported.guest {
-            Guest::RunsOn if reported.to.is_some() => render::on_its_way(known, instance, &live),
+            Guest::RunsOn if reported.to.is_some() => render::on_its_way(known, instance, live),
             Guest::RunsOn => wire::Plan { guest: wire::Guest::Runs, ..known },
             Guest::Stops => wire::Plan { guest: wire::Guest::Stops, ..known },
             Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
         };
-        let to = reported.to.map_or_else(String::new, |to| render::member(&call.view, Some(to)));
+        let to = reported.to.map_or_else(String::new, |to| render::member(view, Some(to)));
         Some((instance, wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known }))
     };
-    let plans = forecast.into_iter().filter_map(plan).collect();
-    outcome::shown(migrate::plan::with_sizes(&call, plans).await)
+    forecast.into_iter().filter_map(plan).collect()
 }
 
-fn forecast(call: &Call, member: &Member, task: Task) -> Vec<Forecast> {
+fn forecast(call: &Call, view: &StateView, member: &Member, task: Task) -> Vec<Forecast> {
     match task {
-        Task::Evacuate(mode) => basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode),
-        Task::Restore => basalt_scheduler::forecast_return(&call.view, member.id),
+        Task::Evacuate(mode) => basalt_scheduler::forecast(view, &call.loads(), member.id, mode),
+        Task::Restore => basalt_scheduler::forecast_return(view, member.id),
     }
 }
 

@@ -4,14 +4,17 @@
 //! The leader chooses the targets (see `basalt_model::failover`). The operation here only watches: if its member dies,
 //! the others still take over.
 
+use std::collections::BTreeMap;
+
 use basalt_model::command::{FailoverCommand, MemberCommand};
 use basalt_model::instance::Instance;
-use basalt_model::member::{Health, Member};
+use basalt_model::member::{Health, Member, PlannedMembers};
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, StateView};
 use basalt_port::clock;
 use basalt_types::migration::{Guest, Plan};
 use serde_json::{Map, json};
 
+use super::confirmed;
 use crate::call::Call;
 use crate::error::Error;
 use crate::operation::New;
@@ -25,16 +28,23 @@ pub(crate) const ACTION: &str = "fence";
 /// Fences the member, and says in an operation what becomes of its instances.
 ///
 /// # Errors
-/// The member is online.
-pub(crate) async fn act(call: Call, member: Member) -> Outcome {
+/// The member is online, or the plan that was `shown` is out of date.
+pub(crate) async fn act(call: Call, member: Member, shown: Option<&[Plan]>) -> Outcome {
     if member.health == Health::Online {
         return Err(Error::Refused(format!(
             "member {} is online: evacuate it, or turn it off and wait until it is shown as offline",
             member.name
         )));
     }
+    let planned = match shown {
+        Some(shown) => {
+            let copies = call.ports.telemetry.standby_copies().await;
+            confirmed::planned_members(&call.view, member.id, shown, |view| forecast(&call, view, &member, copies))?
+        }
+        None => PlannedMembers::new(),
+    };
     let lost: Vec<_> = call.view.living_on(member.id).map(|i| (i.id, i.pending.highest_epoch)).collect();
-    let fence = FailoverCommand::Fence { node: member.id, at: clock::now() };
+    let fence = FailoverCommand::Fence { node: member.id, at: clock::now(), planned };
     call.propose(Command::Failover(fence)).await?;
     let url = format!("/1.0/cluster/members/{}", member.name);
     call.happened("cluster-member-fenced", url.clone(), None);
@@ -49,12 +59,22 @@ pub(crate) async fn act(call: Call, member: Member) -> Outcome {
 
 /// Returns what would become of each instance of the member if it were off. It may be online.
 pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
-    let mut copies = call.ports.telemetry.standby_copies().await;
-    let lost: Vec<&Instance> = call.view.living_on(member.id).collect();
-    copies.extend(basalt_scheduler::shared_copies(&call.view, &lost));
-    let mut fenced = fenced_state(&call, &member);
+    let copies = call.ports.telemetry.standby_copies().await;
+    let view = confirmed::with_planned(&call.view, member.id, PlannedMembers::new());
+    outcome::shown(forecast(&call, &view, &member, copies))
+}
+
+fn forecast(
+    call: &Call,
+    view: &StateView,
+    member: &Member,
+    mut copies: BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+) -> Vec<Plan> {
+    let lost: Vec<&Instance> = view.living_on(member.id).collect();
+    copies.extend(basalt_scheduler::shared_copies(view, &lost));
+    let mut fenced = fenced_state(call, member);
     let mut fates = Vec::new();
-    for (id, successor) in basalt_scheduler::successors(&call.view, &call.loads(), &lost, &copies) {
+    for (id, successor) in basalt_scheduler::successors(view, &call.loads(), &lost, &copies) {
         let outcome = match &mut fenced {
             Ok(state) => successor.and_then(|to| take_over(state, id, to)),
             Err(why) => Err(why.clone()),
@@ -64,7 +84,7 @@ pub(crate) async fn plan(call: Call, member: Member) -> Shown<Vec<Plan>> {
             Err(why) => Fate { id, to: None, why: Some(why) },
         });
     }
-    outcome::shown(plans(&call.view, &member, fates))
+    plans(view, member, fates)
 }
 
 /// Returns the state after the member was turned off and fenced, or why the cluster could not get there.
@@ -80,7 +100,7 @@ fn fenced_state(call: &Call, member: &Member) -> Result<ClusterState, String> {
     }
     let at = clock::now();
     let offline = Command::Member(MemberCommand::SetHealth { id: member.id, health: Health::Offline { since: at } });
-    let fence = Command::Failover(FailoverCommand::Fence { node: member.id, at });
+    let fence = Command::Failover(FailoverCommand::Fence { node: member.id, at, planned: PlannedMembers::new() });
     let mut state = ClusterState::clone(&call.view);
     state.apply(&offline).and_then(|()| state.apply(&fence)).map_err(|refusal| refusal.to_string())?;
     Ok(state)

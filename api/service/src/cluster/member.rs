@@ -295,9 +295,12 @@ pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
 }
 
 pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) -> Outcome {
+    if body.plan.is_some() {
+        call.on_leader()?;
+    }
     let member = find(&call, &name)?;
     match body.action.as_str() {
-        fence::ACTION => fence::act(call, member).await,
+        fence::ACTION => fence::act(call, member, body.plan.as_deref()).await,
         _ => evacuation::act(call, member, &body).await,
     }
 }

@@ -67,7 +67,7 @@ export function ActionDialog<T extends Target>({
     .map(({ name }) => [name, name.toUpperCase()]);
   const submit = async () => {
     if (disabled) return;
-    if (await run(target, planned, plan?.verify)) onClose();
+    if (await run(target, planned)) onClose();
     else plan?.renew?.();
   };
   const buttons = (

@@ -16,8 +16,6 @@ export interface PreviewProps<T, I = Input> {
 export interface ShownPlan {
   /** Replaces input, so that the request names what the plan has chosen. */
   input?: Input;
-  /** Runs before the request, where that cannot name the plan. It rejects if the plan is no longer the same. */
-  verify?: () => Promise<void>;
   /** Reads the plan again, after the action has failed. */
   renew?: () => unknown;
 }
@@ -147,12 +145,11 @@ export function useRun<T extends Target>(action: Offer<T>) {
     };
   }, []);
   /** Resolves to whether it succeeded. */
-  const run = async (target: T, input: Input, verify?: ShownPlan["verify"]): Promise<boolean> => {
+  const run = async (target: T, input: Input): Promise<boolean> => {
     if (upload.current) return false;
     upload.current = new AbortController();
     setState({ busy: true });
     try {
-      await verify?.();
       const result = await execute(
         action,
         target,

@@ -7,17 +7,18 @@ use super::{Outcome, not_found};
 use crate::command::EvacuationStep;
 use crate::evacuation::{Order, Stage, Task};
 use crate::instance::Placement;
-use crate::member::Duty;
+use crate::member::{Duty, PlannedMembers};
 use crate::{ClusterState, InstanceId, NodeId, Rejected, Timestamp};
 
 /// Records a new order. It replaces one that is not done.
-pub(super) fn order(state: &mut ClusterState, id: NodeId, order: Order) -> Outcome {
+pub(super) fn order(state: &mut ClusterState, id: NodeId, order: Order, planned: &PlannedMembers) -> Outcome {
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
     member.duty = match order.task {
         Task::Evacuate(_) => Duty::Evacuated,
         Task::Restore => Duty::Active,
     };
     member.order = Some(order);
+    member.planned.clone_from(planned);
     Ok(())
 }
 
@@ -26,6 +27,7 @@ pub(super) fn done(state: &mut ClusterState, id: NodeId, at: Timestamp) -> Outco
     let member = state.members.get_mut(&id).ok_or_else(|| not_found("member", id))?;
     if member.order.is_some_and(|order| order.at == at) {
         member.order = None;
+        member.planned.clear();
     }
     Ok(())
 }

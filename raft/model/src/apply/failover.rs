@@ -12,8 +12,8 @@ use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
 use crate::failover::Round;
 use crate::instance::{Instance, Intent, Live, LiveStage, Move, MovePlan, Placement, Restore};
-use crate::level::LEVEL_9;
-use crate::member::Health;
+use crate::level::{LEVEL_9, LEVEL_11};
+use crate::member::{Health, PlannedMembers};
 use crate::target::Target;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, ProjectName, Rejected, SnapshotId, Timestamp};
 
@@ -30,7 +30,7 @@ impl Change for FailoverCommand {
                 owned(state, *id, *epoch)?.pending.guarded = on.then_some(*epoch);
                 Ok(())
             }
-            FailoverCommand::Fence { node, at } => fence(state, *node, *at),
+            FailoverCommand::Fence { node, at, planned } => fence(state, *node, *at, planned),
             FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, (*id, *epoch), *to, *round),
             FailoverCommand::Complete { id, target_epoch, snapshots, at } => {
                 complete(state, (*id, *target_epoch), snapshots, *at)
@@ -39,7 +39,8 @@ impl Change for FailoverCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        LEVEL_9
+        let is_planned = matches!(self, FailoverCommand::Fence { planned, .. } if !planned.is_empty());
+        if is_planned { LEVEL_11 } else { LEVEL_9 }
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
@@ -65,7 +66,7 @@ fn begin(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
     Ok(())
 }
 
-fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp) -> Outcome {
+fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp, planned: &PlannedMembers) -> Outcome {
     let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
     if member.health == Health::Online {
         let name = &member.name;
@@ -74,6 +75,9 @@ fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp) -> Outcome {
         )));
     }
     state.failover.fenced.entry(node).or_insert(at);
+    if let Some(member) = state.members.get_mut(&node) {
+        member.planned.clone_from(planned);
+    }
     super::leftover::leave_all(state, node);
     Ok(())
 }
@@ -219,5 +223,9 @@ fn revert(
 
 /// A member that is heard again is not off.
 pub(super) fn back(state: &mut ClusterState, node: NodeId) {
-    state.failover.fenced.remove(&node);
+    if state.failover.fenced.remove(&node).is_some()
+        && let Some(member) = state.members.get_mut(&node)
+    {
+        member.planned.clear();
+    }
 }

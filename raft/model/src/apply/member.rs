@@ -65,13 +65,14 @@ impl Change for MemberCommand {
             }
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
-            MemberCommand::Order { id, order } => super::evacuation::order(state, *id, *order),
+            MemberCommand::Order { id, order, planned } => super::evacuation::order(state, *id, *order, planned),
             MemberCommand::OrderDone { id, at } => super::evacuation::done(state, *id, *at),
         }
     }
 
     fn feature_level(&self) -> u32 {
         match self {
+            MemberCommand::Order { planned, .. } if !planned.is_empty() => LEVEL_11,
             MemberCommand::Update { roles: Some(_), .. }
             | MemberCommand::Order { .. }
             | MemberCommand::OrderDone { .. } => 2,

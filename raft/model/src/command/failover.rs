@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::failover::Round;
+use crate::member::PlannedMembers;
 use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 
 /// Failover of instances to their standby copies. All of level 9.
@@ -21,7 +22,13 @@ pub enum FailoverCommand {
     /// automatically.
     Guard { id: InstanceId, epoch: Epoch, on: bool },
     /// An operator says that an offline member is off.
-    Fence { node: NodeId, at: Timestamp },
+    Fence {
+        node: NodeId,
+        at: Timestamp,
+        /// Level 11.
+        #[serde(default, skip_serializing_if = "PlannedMembers::is_empty")]
+        planned: PlannedMembers,
+    },
     /// A member with a standby copy takes over the instance, whose owner is lost. From level 10 on, it takes the
     /// instance's whole group.
     TakeOver {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::evacuation::Order;
-use crate::member::{Announcement, Duty, Group, Health, Member, Role};
+use crate::member::{Announcement, Duty, Group, Health, Member, PlannedMembers, Role};
 use crate::{Fingerprint, GroupName, MemberName, NodeId, Timestamp, TokenId};
 
 /// Members and groups.
@@ -69,6 +69,9 @@ pub enum MemberCommand {
     Order {
         id: NodeId,
         order: Order,
+        /// Level 11.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        planned: PlannedMembers,
     },
     /// Level 2: the leader has executed the order given at `at`.
     OrderDone {

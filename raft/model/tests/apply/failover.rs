@@ -48,7 +48,9 @@ fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timesta
             lease_ms: u64::from(c) * 100,
         },
         1 | 2 => FailoverCommand::Guard { id, epoch, on: b % 4 != 0 },
-        3 => FailoverCommand::Fence { node: owner.map_or(node(b), |(owner, _)| owner), at },
+        3 => {
+            FailoverCommand::Fence { node: owner.map_or(node(b), |(owner, _)| owner), at, planned: Default::default() }
+        }
         4..=6 => {
             let keeper = state.standbys_of(id).nth(usize::from(b % 2));
             FailoverCommand::TakeOver { id, epoch, to: keeper.unwrap_or(node(c)), round }

@@ -39,7 +39,7 @@ pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
         6 => MemberCommand::Rename { id, name: member_name(b) },
         7 if d % 2 == 0 => {
             let task = if b % 3 == 0 { Task::Evacuate(*pick(&[Mode::Own, Mode::Force], c)) } else { Task::Restore };
-            MemberCommand::Order { id, order: Order { task, at } }
+            MemberCommand::Order { id, order: Order { task, at }, planned: Default::default() }
         }
         8 if d % 4 == 0 => {
             let held = state.members.get(&id).and_then(|m| m.order);

@@ -151,6 +151,7 @@ pub(crate) fn member(id: NodeId, name: MemberName, by: u8) -> Member {
         awaited: false,
         duty: Duty::Active,
         order: None,
+        planned: Default::default(),
         health: Health::Online,
         failure_domain: "default".into(),
         description: String::new(),

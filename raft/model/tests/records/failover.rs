@@ -41,7 +41,7 @@ fn guard(name: &str, epoch: u64) -> Command {
 }
 
 fn fence(node: NodeId, at: u64) -> Command {
-    Command::Failover(FailoverCommand::Fence { node, at: Timestamp(at) })
+    Command::Failover(FailoverCommand::Fence { node, at: Timestamp(at), planned: Default::default() })
 }
 
 fn take_over(name: &str, epoch: u64, to: NodeId, round: Round) -> Command {

@@ -44,7 +44,7 @@ pub(super) fn evacuate_or_restore(world: &mut World) {
     };
     let Some((id, task)) = wanted else { return };
     let order = Order { task, at: Timestamp(world.now) };
-    request(world, Goal::Other, Command::Member(MemberCommand::Order { id, order }));
+    request(world, Goal::Other, Command::Member(MemberCommand::Order { id, order, planned: Default::default() }));
 }
 
 /// Gives a member the role `database-client`, or takes it back.

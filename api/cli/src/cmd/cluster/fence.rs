@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
 use clap::Args;
 
+use super::plan::Saved;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -15,10 +16,12 @@ pub(crate) struct Fence {
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
+    saved: Saved,
+    #[command(flatten)]
     output: Output,
 }
 
-pub(super) async fn run(context: &Context, Fence { name, confirm, output }: Fence) -> Result<()> {
+pub(super) async fn run(context: &Context, Fence { name, confirm, saved, output }: Fence) -> Result<()> {
     let client = context.client()?;
     if !confirm {
         list(client.plan_fence(&name).await?, output)?;
@@ -27,7 +30,7 @@ pub(super) async fn run(context: &Context, Fence { name, confirm, output }: Fenc
         ));
         return Ok(());
     }
-    let operation = client.member_action(&name, "fence", "").await?;
+    let operation = client.member_action(&name, "fence", "", saved.read().await?).await?;
     let ended = context.follow(&client, &operation, &format!("Fencing {name}")).await?;
     if !context.is_quiet() {
         output::note(format!("Fenced {name}"));

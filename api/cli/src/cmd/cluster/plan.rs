@@ -1,13 +1,33 @@
 //! `--plan` of `basalt cluster evacuate`, `restore` and `rebalance`, and of `basalt move`.
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
+use clap::Args;
 
 use crate::output::{self, Format, Output};
 use crate::table::Table;
+
+/// A plan that the user has reviewed.
+#[derive(Debug, Args)]
+pub(crate) struct Saved {
+    /// Carry out the plan in this file, as printed with `--format json`. Nothing is done if it is out of date
+    #[arg(long, value_name = "FILE")]
+    from_plan: Option<PathBuf>,
+}
+
+impl Saved {
+    pub(super) async fn read(&self) -> Result<Option<Vec<Plan>>> {
+        let Some(path) = &self.from_plan else { return Ok(None) };
+        let bytes = tokio::fs::read(path).await.with_context(|| format!("cannot read {}", path.display()))?;
+        let plans: Vec<Plan> = serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is not a plan: save one with `--format json`", path.display()))?;
+        Ok(Some(plans))
+    }
+}
 
 /// Lists what would happen to each instance.
 pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {

@@ -9,15 +9,21 @@ export interface MemberTarget {
 
 const action = actionsOn<MemberTarget>();
 const online = { name: "node2", status: "Online" };
-const change = ({ name }: MemberTarget, action: string, mode = "") =>
-  request("post", "/1.0/cluster/members/{name}/state", { name }, { action, mode });
+/** `plan` is the JSON of what the dialog shows. */
+const change = ({ name }: MemberTarget, action: string, plan: string, mode = "") =>
+  request(
+    "post",
+    "/1.0/cluster/members/{name}/state",
+    { name },
+    { action, mode, ...(plan && { plan: JSON.parse(plan) }) },
+  );
 
 export const evacuateMember = action({
   label: "Evacuate",
   icon: LogOut,
   need: "cluster",
   applies: ({ status }) => status === "Online",
-  initial: () => ({ mode: "" }),
+  initial: () => ({ mode: "", plan: "" }),
   fields: () => [
     {
       name: "mode",
@@ -31,7 +37,7 @@ export const evacuateMember = action({
       help: "The member takes no new instances until it is restored.",
     },
   ],
-  request: (member, { mode }) => change(member, "evacuate", mode),
+  request: (member, { mode, plan }) => change(member, "evacuate", plan, mode),
   command: ({ name }, { mode }) => ["cluster", "evacuate", name, flag("action", mode)],
   done: ({ name }) => `Evacuated ${name}`,
   example: { target: online, input: { mode: "stop" } },
@@ -42,8 +48,9 @@ export const restoreMember = action({
   icon: Undo2,
   need: "cluster",
   applies: ({ status }) => status === "Evacuated",
+  initial: () => ({ plan: "" }),
   confirm: () => ({ text: "Its instances return, and it takes new ones again." }),
-  request: (member) => change(member, "restore"),
+  request: (member, { plan }) => change(member, "restore", plan),
   command: ({ name }) => ["cluster", "restore", name],
   done: ({ name }) => `Restored ${name}`,
   example: { target: { ...online, status: "Evacuated" } },
@@ -56,12 +63,13 @@ export const fenceMember = action({
   danger: true,
   blocked: ({ status, fenced }) =>
     fenced ? "It is fenced already" : status === "Online" && "Only for a member that is offline",
+  initial: () => ({ plan: "" }),
   confirm: () => ({
     text: "Power the host off first: an instance that still runs there would then run twice.",
     lost: ["What each instance has written since its last standby copy"],
     typed: true,
   }),
-  request: (member) => change(member, "fence"),
+  request: (member, { plan }) => change(member, "fence", plan),
   command: ({ name }) => ["cluster", "fence", name, "--confirm"],
   done: ({ name }) => `Fenced ${name}`,
   example: { target: { ...online, status: "Offline" } },

@@ -26,39 +26,24 @@ function fateOf({ to, guest }: Plan, fencing: boolean): string {
   return to ? (MOVES[guest] ?? guest) : guest === "stops" ? "Is stopped" : "Stays";
 }
 
-/** What a plan promises. Its estimates and its reasons change with the load. */
-const promisesOf = (plans: Plan[] = []) =>
-  plans
-    .map(({ project, instance, to, guest }) => JSON.stringify([project, instance, to, guest]))
-    .sort()
-    .join();
-
 interface PlansProps extends Pick<PreviewProps<unknown>, "onBlock" | "onPlan"> {
   source: ApiRequest<Plan[]>;
   fencing?: boolean;
-  /** The request takes the plan, as the input `plan`, and does nothing else. */
-  exact?: boolean;
+  /** Without instances in the plan, the action would do nothing. */
+  needsInstances?: boolean;
 }
 
-/** What would happen to each instance. The dialog cannot be submitted before it is shown. */
-function Plans({ source, fencing = false, exact = false, onBlock, onPlan }: PlansProps) {
+/** What would happen to each instance. The dialog cannot be submitted before it is shown, and sends it as the input `plan`. */
+function Plans({ source, fencing = false, needsInstances = false, onBlock, onPlan }: PlansProps) {
   const query = useRequest(source, { every: false });
   const { data, refetch } = query;
   const blocked = data
-    ? exact && data.length === 0
+    ? needsInstances && data.length === 0
       ? "There is nothing to move"
       : undefined
     : "The plan is not known yet";
   useEffect(() => onBlock(blocked), [onBlock, blocked]);
-  useEffect(() => {
-    if (exact) return onPlan({ input: { plan: JSON.stringify(data ?? []) }, renew: refetch });
-    const verify = async () => {
-      const { data: answer } = await refetch({ throwOnError: true });
-      if (promisesOf(answer?.data) !== promisesOf(data))
-        throw new Error("Nothing was done, because the plan has changed: review the new one");
-    };
-    onPlan({ verify });
-  }, [onPlan, exact, data, refetch]);
+  useEffect(() => onPlan({ input: { plan: JSON.stringify(data ?? []) }, renew: refetch }), [onPlan, data, refetch]);
   return (
     <Panel flush title="Plan">
       <Table
@@ -120,7 +105,7 @@ export const fenceWithPlan = wide(
 );
 export const rebalanceWithPlan = wide(
   withPreview(rebalance, ({ onBlock, onPlan }) => (
-    <Plans exact source={request("get", "/1.0/cluster/rebalance", {})} {...{ onBlock, onPlan }} />
+    <Plans needsInstances source={request("get", "/1.0/cluster/rebalance", {})} {...{ onBlock, onPlan }} />
   )),
 );
 
