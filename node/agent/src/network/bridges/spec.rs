@@ -5,8 +5,9 @@ pub(super) mod names;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Intent};
-use basalt_model::keys::bridge;
+use basalt_model::keys::{bridge, nic};
 use basalt_model::network::check::values::{self, ExternalInterface};
 use basalt_model::network::{Network, eui64, port, tunnel};
 use basalt_model::restriction::confinement;
@@ -102,7 +103,12 @@ fn span(network: &Network, view: &StateView, me: NodeId) -> Span {
         }
     }
     let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is(network);
-    let here = view.living_on(me).flat_map(|instance| port::addressed(view, instance)).filter(is_isolated);
+    let may_be_isolated = |instance: &&Instance| view.has_device_key(instance, &[nic::SECURITY_PORT_ISOLATION.name()]);
+    let here = view
+        .living_on(me)
+        .filter(may_be_isolated)
+        .flat_map(|instance| port::addressed(view, instance))
+        .filter(is_isolated);
     span.isolated.0 =
         here.filter_map(|port| IfName::new(host_interface(port.instance.id, &port.device)).ok()).collect();
     if !span.isolated.0.is_empty() {
@@ -145,8 +151,11 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
 fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticLease> {
     let mut names = names::Names::default();
     let mut leases = Vec::new();
-    for instance in names::by_age(view, me) {
-        let mut devices = view.parsed_devices(&instance.project, &instance.spec);
+    for instance in lease_candidates(network, view, me) {
+        // The limits and filters that a project imposes do not matter here, and take time to compute.
+        let configured = view.configured_devices(&instance.project, &instance.spec).into_iter();
+        let mut devices: Vec<(String, Device)> =
+            configured.filter_map(|(name, properties)| Some((name, device::parse(&properties).ok()?))).collect();
         if network.spans() {
             devices
                 .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
@@ -177,6 +186,23 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
     }
     leases.sort();
     leases
+}
+
+/// Returns the instances here that may have a static lease or hold a name, oldest first. Every start needs the leases, so
+/// the devices of the stopped instances that can have none must not be parsed.
+fn lease_candidates<'a>(network: &Network, view: &'a StateView, me: NodeId) -> Vec<&'a Instance> {
+    let mut instances: Vec<&Instance> = view.assigned_to(me).collect();
+    if network.spans() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
+        let has_no_lease =
+            |instance: &mut &Instance| is_down(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()]);
+        let others: Vec<&Instance> = instances.extract_if(.., has_no_lease).collect();
+        let names: BTreeSet<DnsName> = instances.iter().copied().filter_map(names::of_instance).collect();
+        let has_same_name = |other: &&Instance| names::of_instance(other).is_some_and(|name| names.contains(&name));
+        instances.extend(others.into_iter().filter(has_same_name));
+    }
+    // If names differ only in case, the oldest instance has the name.
+    instances.sort_by_key(|instance| (instance.created_at, instance.id));
+    instances
 }
 
 /// Whether an instance is stopped, and is not about to start.

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use super::{Properties, ROUTE_KEYS};
 use crate::device::{self, Nic};
-use crate::instance::{Devices, Instance};
+use crate::instance::Instance;
 use crate::keys::nic::{IPV4_ROUTES, IPV6_ROUTES};
 use crate::network::{Network, NetworkKind, check};
 use crate::rejected::{Outcome, invalid};
@@ -113,10 +113,7 @@ fn claimed(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
 
 /// Returns the interfaces of an instance that has routes. Few have any, and the devices of the others need not be parsed.
 fn interfaces(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
-    let has_routes =
-        |devices: &Devices| devices.values().any(|one| ROUTE_KEYS.iter().any(|key| one.contains_key(*key)));
-    let mut profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
-    if !has_routes(&instance.spec.devices) && !profiles.any(|profile| has_routes(&profile.devices)) {
+    if !state.has_device_key(instance, ROUTE_KEYS) {
         return Vec::new();
     }
     let devices = state.parsed_devices(&instance.project, &instance.spec);

@@ -7,7 +7,6 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::bridge;
 use basalt_model::network::Network;
 use basalt_model::network::port::Port;
-use basalt_model::{NodeId, StateView};
 use basalt_net::DnsName;
 
 /// Names that interfaces on one bridge have.
@@ -52,13 +51,6 @@ pub(in crate::network::bridges) fn of_cluster(network: &Network, mut ports: Vec<
     found
 }
 
-/// Returns the instances on `node`, oldest first: if names differ only in case, the oldest instance has it.
-pub(super) fn by_age(view: &StateView, node: NodeId) -> Vec<&Instance> {
-    let mut instances: Vec<&Instance> = view.assigned_to(node).collect();
-    instances.sort_by_key(|instance| (instance.created_at, instance.id));
-    instances
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -66,7 +58,9 @@ mod tests {
     use basalt_model::instance::Placement;
     use basalt_model::network::NetworkKind;
     use basalt_model::testing::{self, map};
-    use basalt_model::{ClusterState, Epoch, InstanceId, NetworkName, ProjectName, Timestamp, Version};
+    use basalt_model::{
+        ClusterState, Epoch, InstanceId, NetworkName, NodeId, ProjectName, StateView, Timestamp, Version,
+    };
 
     use super::super::static_leases;
     use super::*;
