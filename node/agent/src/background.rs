@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use basalt_migration::standby;
 use basalt_model::pool::Pool;
 use basalt_model::{PoolName, StateView};
-use basalt_net::TableChanges;
 use basalt_net::confinement::Check;
+use basalt_net::{NewAddresses, TableChanges};
 use basalt_runtime::{OnExit, host_info};
 use basalt_transfer::volume;
 use tokio::sync::{Notify, oneshot, watch};
@@ -140,7 +140,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
     if agent.ctx.host_network {
         let serving = Arc::clone(agent);
         agent.ctx.supervisor.spawn("name servers of projects", OnExit::Log, async move {
-            serving.ctx.networks.serve_admitted(&serving.ctx).await;
+            serving.ctx.networks.follow_names(&serving.ctx).await;
         });
         repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
             if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
@@ -178,6 +178,24 @@ pub(super) async fn watch_firewall(agent: Arc<Agent>) {
     if let Err(error) = ended {
         agent.ctx.networks.upkeep.set_firewall_watched(false);
         tracing::warn!(%error, "cannot watch the firewall; changed tables are restored only by the next regular pass");
+    }
+}
+
+/// Wakes the task for networks when the host gets an address: guests of restricted projects must not reach its subnet.
+pub(super) async fn watch_addresses(agent: Arc<Agent>) {
+    let watched = async {
+        let mut addresses = NewAddresses::watch()?;
+        loop {
+            addresses.next().await?;
+            agent.background.networks.notify_one();
+        }
+    };
+    let ended: std::io::Result<()> = tokio::select! {
+        () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
+        ended = watched => ended,
+    };
+    if let Err(error) = ended {
+        tracing::warn!(%error, "cannot watch the host's addresses; new subnets are protected only by the next regular pass");
     }
 }
 

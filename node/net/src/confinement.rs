@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use basalt_model::restriction::confinement::Service;
 use ipnet::IpNet;
@@ -13,7 +14,8 @@ use crate::{DnsName, HwAddr, IfName};
 pub struct Policy {
     /// All managed bridges.
     pub bridges: BTreeMap<IfName, Bridge>,
-    pub groups: BTreeMap<GroupId, Group>,
+    /// A group that keeps its pointer from one policy to the next costs almost no time.
+    pub groups: BTreeMap<GroupId, Arc<Group>>,
     /// Interfaces of guests that are known not to be confined. Any other interface keeps its rules while it is on a
     /// bridge: its guest may still be running.
     pub released: BTreeSet<IfName>,
@@ -43,6 +45,9 @@ pub struct GroupId {
     /// Empty for the routers of logical networks with confined guests, which only use the bridge's name server.
     pub project: String,
 }
+
+/// The port of the name server of each group that has one.
+pub type ResolverPorts = BTreeMap<GroupId, u16>;
 
 /// The guests of one project on one bridge of this host, and what they may reach besides the internet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -84,6 +89,6 @@ pub struct Sources {
 pub enum Check {
     /// The host is assumed to be as it was left. The cost follows the size of the change.
     Changes,
-    /// What other programs have changed is repaired, and resolvers without running clients are stopped.
+    /// The host's addresses, bridges and resolvers are inspected.
     Everything,
 }

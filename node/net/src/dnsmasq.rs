@@ -15,6 +15,7 @@ mod release;
 pub(crate) mod reserved;
 pub(crate) mod resolvers;
 mod search;
+mod subscriptions;
 
 use std::{collections::BTreeSet, io, net::IpAddr, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 

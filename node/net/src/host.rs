@@ -2,7 +2,8 @@
 //!
 //! `ensure_bridge` works in this order: state directory (which marks the bridge as ours), link, sysctls, addresses,
 //! firewall, dnsmasq, external interfaces, tunnels, routes, the tunnel to other members. `remove_bridge`: dnsmasq, firewall, external interfaces,
-//! tunnels, link, state directory. Changes are made one at a time.
+//! tunnels, link, state directory. Changes are made one at a time. ACLs and the rules of interfaces
+//! take long to load, so they have locks of their own.
 
 mod acls;
 mod announce;
@@ -33,7 +34,7 @@ use crate::{
     ports, proxy_nat, sysctl,
 };
 
-pub use confiner::Confiner;
+pub use confiner::{Confiner, UnsavedTables};
 pub use hairpin::Hairpin;
 pub use span::{Assignment, Relay};
 
@@ -49,6 +50,7 @@ pub struct Host {
     alias: String,
     changes: Mutex<()>,
     acl_changes: Mutex<()>,
+    port_changes: Mutex<()>,
     spans: span::Memory,
 }
 
@@ -65,6 +67,7 @@ impl Host {
             alias,
             changes: Mutex::new(()),
             acl_changes: Mutex::new(()),
+            port_changes: Mutex::new(()),
             spans: span::Memory::default(),
         }
     }
@@ -177,7 +180,7 @@ impl Host {
     /// Applies these rules to guest interfaces on bridges, and removes all others. Rules match the name of the
     /// interface on the host, so they also hold for an interface that does not exist yet or is recreated.
     pub async fn ensure_ports(&self, ports: &[PortRules]) -> Result<(), Error> {
-        let _one = self.changes.lock().await;
+        let _one = self.port_changes.lock().await;
         ports::ensure(&*self.runner, &State::of_ports(&self.state_dir), ports).await
     }
 

@@ -25,8 +25,8 @@
 //! line or a file are validated newtypes.
 //!
 //! It works in the network namespace of the calling thread's process and keeps no connection open, except for
-//! [`TableChanges`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
-//! have one.
+//! [`TableChanges`] and [`NewAddresses`]. It neither creates the veth pairs of containers (LXC does) nor remembers which
+//! container should have one.
 
 pub mod confinement;
 pub mod dns;
@@ -39,6 +39,7 @@ mod host;
 mod name;
 mod netlink;
 mod netns;
+mod new_addresses;
 mod packet;
 mod ports;
 mod proxy_nat;
@@ -52,11 +53,13 @@ mod unbridged;
 
 pub use dnsmasq::lease::Lease;
 pub use dnsmasq::reserved::{AddressPool, Reservations};
+pub use dnsmasq::resolvers::Resolvers;
 pub use error::Error;
-pub use host::{Assignment, Confiner, Hairpin, Host, Relay};
+pub use host::{Assignment, Confiner, Hairpin, Host, Relay, UnsavedTables};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;
+pub use new_addresses::NewAddresses;
 pub use ports::{PortRules, Source};
 pub use proxy_nat::Translation;
 pub use spec::{

@@ -123,6 +123,15 @@ impl State {
         }
     }
 
+    /// Returns the names of the entries; none if the directory does not exist.
+    pub(crate) fn files(&self) -> Result<Vec<String>, Error> {
+        match fs::read_dir(&self.dir) {
+            Ok(entries) => Ok(entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(source) => Err(self.error("list", &self.dir, source)),
+        }
+    }
+
     /// Writes the file unless it already has this content.
     pub(crate) fn write(&self, file: &str, text: &str) -> Result<(), Error> {
         if self.read(file)?.as_deref() == Some(text) {

@@ -8,16 +8,19 @@
 use std::io;
 
 use nix::libc;
+use nix::sys::socket::{setsockopt, sockopt};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
 use crate::table::MARKER;
 
 /// Length of `struct nlmsghdr`.
-const HEAD: usize = 16;
+pub(crate) const HEAD: usize = 16;
 /// Where the name of a table begins: after `struct nfgenmsg`, and the head of the first attribute.
 const NAME: usize = HEAD + 4 + 4;
 const END: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
-const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
+pub(crate) const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
+/// Holds the reports of our largest transactions. Lost reports count as a change, and cause a slow check of all tables.
+const BUFFER_SIZE: usize = 16 << 20;
 
 /// A subscription to the changes of nftables in the network namespace of this process.
 pub struct TableChanges {
@@ -39,6 +42,8 @@ impl TableChanges {
     pub fn watch() -> io::Result<Self> {
         let socket = TokioSocket::new(libc::NETLINK_NETFILTER)?;
         socket.socket_ref().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
+        // In a user namespace, the default size has to do.
+        let _ = setsockopt(socket.socket_ref(), sockopt::RcvBufForce, &BUFFER_SIZE);
         Ok(Self { socket, transaction: Transaction::default() })
     }
 

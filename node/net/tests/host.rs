@@ -9,6 +9,8 @@
 mod acl;
 #[path = "host/bed.rs"]
 mod bed;
+#[path = "host/confiner.rs"]
+mod confiner;
 #[path = "host/leases.rs"]
 mod leases;
 #[path = "host/outside.rs"]

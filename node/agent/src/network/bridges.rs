@@ -7,9 +7,10 @@ mod follow;
 mod forwards;
 mod owners;
 mod reconnect;
+mod saved_tables;
 mod spec;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
@@ -40,10 +41,13 @@ pub struct Networks {
     known: tokio::sync::Mutex<follow::Known>,
     /// Locked while the rules are applied, so that the latest ones win.
     held: tokio::sync::Mutex<InterfaceRules>,
+    /// The instances that may have such rules on the host; `None` before the first load. The others wait for no load.
+    with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
     forwards: tokio::sync::Mutex<forwards::Applied>,
     owners: Mutex<BTreeMap<IfName, owners::Owners>>,
     enforcement: tokio::sync::Mutex<confine::Enforcement>,
+    pub(crate) upkeep: confine::Upkeep,
     pub(crate) proxies: Translations,
     pub(crate) unknown_guests: UnknownGuests,
     pub applied: AppliedVersions,
@@ -59,17 +63,30 @@ struct InterfaceRules {
     version: Version,
 }
 
+impl InterfaceRules {
+    /// Takes the rules of all instances here from the latest state.
+    fn read_all(&mut self, ctx: &Context) {
+        let view = ctx.cluster.view();
+        self.version = view.version;
+        // A guest that is moving here, or being deleted, may be running too.
+        let all = view.concerning(ctx.me).map(|instance| (instance.id, filter::of(&view, instance)));
+        self.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
+    }
+}
+
 impl Networks {
     /// Creates the value; no bridge is made yet.
     pub fn new(host: Arc<Host>) -> Self {
         Networks {
             proxies: Translations::new(Arc::clone(&host)),
             enforcement: tokio::sync::Mutex::new(confine::Enforcement::new(Arc::clone(&host))),
+            upkeep: confine::Upkeep::new(&host),
             host,
             made: Mutex::default(),
             lock: tokio::sync::Mutex::default(),
             known: tokio::sync::Mutex::default(),
             held: tokio::sync::Mutex::default(),
+            with_rules: Mutex::default(),
             acls: acls::Acls::default(),
             forwards: tokio::sync::Mutex::default(),
             owners: Mutex::default(),
@@ -91,6 +108,12 @@ impl Networks {
                 Vec::new()
             }
         }
+    }
+
+    /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.
+    pub(crate) async fn check_dnsmasq(&self, ctx: &Context, network: &Network) -> Result<Option<String>, String> {
+        let spec = wanted(network, &ctx.cluster.view(), ctx.me)?;
+        self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::chain(&error))
     }
 
     fn made(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkName, (BridgeSpec, Option<String>)>> {
@@ -209,20 +232,24 @@ impl Networks {
     /// Applies the rate limits and filters of all interfaces of the instances here.
     async fn hold_all(&self, ctx: &Context) {
         let mut held = self.held.lock().await;
-        let view = ctx.cluster.view();
-        held.version = view.version;
-        // A guest that is moving here, or being deleted, may be running too.
-        let all = view.concerning(ctx.me).map(|instance| (instance.id, filter::of(&view, instance)));
-        held.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
+        held.read_all(ctx);
         if let Err(why) = self.put_applied(&mut held).await {
             tracing::warn!(why, "cannot apply interface limits and filters; trying again");
         }
     }
 
     /// Applies the rate limits and filters of one instance placed here, unless they are already in effect.
-    pub(crate) async fn hold(&self, view: &StateView, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn hold(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
         let rules = filter::of(view, instance);
+        if rules.is_empty() && self.with_rules().as_ref().is_some_and(|ids| !ids.contains(&instance.id)) {
+            return Ok(());
+        }
         let mut held = self.held.lock().await;
+        if held.version == Version::default() {
+            // A recovery or an incoming migration can come before the first pass. Loading only these rules would remove
+            // those of the other guests.
+            held.read_all(ctx);
+        }
         let same = held.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
         if held.applied && same {
             return Ok(());
@@ -251,9 +278,18 @@ impl Networks {
 
     async fn put_applied(&self, held: &mut InterfaceRules) -> Result<(), String> {
         let all: Vec<PortRules> = held.rules.values().flatten().cloned().collect();
-        let done = self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e));
-        held.applied = done.is_ok();
-        done
+        if let Some(ids) = self.with_rules().as_mut() {
+            ids.extend(held.rules.keys());
+        }
+        held.applied = false;
+        self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
+        held.applied = true;
+        *self.with_rules() = Some(held.rules.keys().copied().collect());
+        Ok(())
+    }
+
+    fn with_rules(&self) -> std::sync::MutexGuard<'_, Option<BTreeSet<InstanceId>>> {
+        self.with_rules.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Removes our bridges that the cluster does not define; the quorum must confirm this first.

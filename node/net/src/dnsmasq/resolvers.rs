@@ -3,20 +3,23 @@
 //!
 //! Such a process answers for the bridge's domain and subnets from the names of its group alone. It passes all other
 //! queries to the bridge's dnsmasq, so `raw.dnsmasq` applies to them. It outlives the agent, and the next one adopts it.
+//! Groups without running guests have one too, so that it is ready when a guest starts.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use basalt_runtime::{CommandRunner, Invocation, chain};
 use ipnet::IpNet;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, PID, POLL_INTERVAL, STOP_TIMEOUT, argv, process, signal, user};
-use crate::confinement::{Check, Group, GroupId, Policy};
+use super::{NAMES, PID, POLL_INTERVAL, STOP_TIMEOUT, argv, process, signal, subscriptions, user};
+use crate::confinement::{Check, GroupId, Policy, ResolverPorts};
 use crate::error::command;
 use crate::state::{self, State};
-use crate::{DnsName, Error, IfName, Link, Scope};
+use crate::{DnsName, Error, IfName, Link, Scope, netlink};
 
 /// Above the ports that Linux gives to outgoing connections.
 const PORTS: RangeInclusive<u16> = 61_000..=65_535;
@@ -24,78 +27,110 @@ const PORTS: RangeInclusive<u16> = 61_000..=65_535;
 const ATTEMPTS: usize = 3;
 /// The file with the bridge and the project of a process.
 const OWNER: &str = "owner";
+/// Most processes for groups without running guests. Each takes about 0.5 MB and a port.
+const MAX_SPARES: usize = 1000;
+/// Most of those that one call starts: running guests must not wait for hundreds after a boot.
+const MAX_NEW_SPARES: usize = 4;
 
-/// What one process serves.
+/// What the processes on one bridge have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Resolver {
+struct Site {
     /// The interface index of the bridge.
     index: u32,
     /// The addresses of the bridge.
     gateways: Vec<IpNet>,
     domain: Option<DnsName>,
-    /// In the format of `/etc/hosts`.
-    names: String,
+}
+
+/// What one process serves.
+#[derive(Debug, Clone)]
+struct Resolver {
+    site: Site,
+    names: Vec<(DnsName, IpAddr)>,
 }
 
 /// The processes of all groups. Each has a directory that is named after its port.
 #[derive(Debug)]
-pub(crate) struct Resolvers {
+pub struct Resolvers {
+    runner: Arc<dyn CommandRunner>,
     state: State,
     is_adopted: bool,
-    ports: BTreeMap<GroupId, u16>,
+    ports: ResolverPorts,
     serving: BTreeMap<GroupId, Resolver>,
     /// Ports are reused as late as possible: tracked connections may still lead to them.
     last_port: u16,
+    has_deferred_work: bool,
 }
 
 impl Resolvers {
-    pub(crate) fn new(state: State) -> Self {
-        Resolvers { state, is_adopted: false, ports: BTreeMap::new(), serving: BTreeMap::new(), last_port: 0 }
+    pub(crate) fn new(runner: Arc<dyn CommandRunner>, state: State) -> Self {
+        Resolvers {
+            runner,
+            state,
+            is_adopted: false,
+            ports: BTreeMap::new(),
+            serving: BTreeMap::new(),
+            last_port: 0,
+            has_deferred_work: false,
+        }
     }
 
     /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which is
-    /// safe, so failures are only logged.
-    pub(crate) async fn ensure(
-        &mut self,
-        runner: &dyn CommandRunner,
-        policy: &Policy,
-        links: &BTreeMap<IfName, Link>,
-        check: Check,
-    ) -> BTreeMap<GroupId, u16> {
+    /// safe, so failures of a process are only logged.
+    ///
+    /// # Errors
+    /// A bridge cannot be looked up.
+    pub async fn ensure(&mut self, policy: &Policy, check: Check) -> Result<ResolverPorts, Error> {
         if !self.is_adopted {
-            match self.state.in_background(owners).await {
-                Ok(ports) => self.ports = ports,
-                Err(error) => tracing::warn!(error = chain(&error), "cannot list the name servers of projects"),
-            }
+            self.ports = recorded_ports(&self.state).await;
             self.is_adopted = true;
         }
+        self.has_deferred_work = false;
+        let sites = sites(policy).await?;
         let mut wanted = BTreeMap::new();
+        let mut spares = 0;
         for (id, group) in &policy.groups {
-            // The process stays for a while, so that a restart of its only client need not wait for a new one.
-            let lingers = check == Check::Changes && self.ports.contains_key(id);
-            if let Some(link) = links.get(&id.bridge)
-                && (group.is_active || lingers)
-            {
-                wanted.extend(resolver(policy, id, group, link).map(|resolver| (id, resolver)));
+            let Some(site) = sites.get(&id.bridge) else { continue };
+            spares += usize::from(!group.is_active);
+            if group.is_active || spares <= MAX_SPARES {
+                wanted.insert(id, (site, group));
             }
         }
         let unwanted: Vec<GroupId> = self.ports.keys().filter(|id| !wanted.contains_key(*id)).cloned().collect();
         for id in unwanted {
             self.remove(&id).await;
         }
-        for (id, resolver) in wanted {
-            if check == Check::Everything || self.serving.get(id) != Some(&resolver) {
-                self.serve(runner, id, resolver).await;
+        let count_before = self.ports.len();
+        let mut new_spares = 0;
+        for (id, (site, group)) in wanted {
+            let is_current =
+                self.serving.get(id).is_some_and(|known| known.site == *site && known.names == group.names);
+            if is_current && check == Check::Changes {
+                continue;
             }
+            if !group.is_active && !self.ports.contains_key(id) {
+                new_spares += 1;
+                if new_spares > MAX_NEW_SPARES {
+                    continue;
+                }
+            }
+            self.serve(id, Resolver { site: site.clone(), names: group.names.clone() }, !is_current).await;
         }
-        self.ports.clone()
+        // If none could be started, another call would fail too.
+        self.has_deferred_work = new_spares > MAX_NEW_SPARES && self.ports.len() > count_before;
+        Ok(self.ports.clone())
     }
 
-    async fn serve(&mut self, runner: &dyn CommandRunner, id: &GroupId, resolver: Resolver) {
-        let has_changed = self.serving.remove(id).as_ref() != Some(&resolver);
+    /// Whether the last [`Resolvers::ensure`] has left processes for the next one to start.
+    pub fn has_deferred_work(&self) -> bool {
+        self.has_deferred_work
+    }
+
+    async fn serve(&mut self, id: &GroupId, resolver: Resolver, has_changed: bool) {
+        self.serving.remove(id);
         for _ in 0..ATTEMPTS {
             let Some(port) = self.port(id) else { break };
-            match run(runner, &self.state.part(&port.to_string()), id, &resolver, port, has_changed).await {
+            match run(&*self.runner, &self.state.part(&port.to_string()), id, &resolver, port, has_changed).await {
                 Ok(()) => {
                     self.serving.insert(id.clone(), resolver);
                     return;
@@ -136,7 +171,14 @@ impl Resolvers {
 }
 
 /// Returns the groups that have a directory, with their ports.
-fn owners(state: &State) -> Result<BTreeMap<GroupId, u16>, Error> {
+pub(crate) async fn recorded_ports(state: &State) -> ResolverPorts {
+    state.in_background(owners).await.unwrap_or_else(|error| {
+        tracing::warn!(error = chain(&error), "cannot list the name servers of projects");
+        ResolverPorts::new()
+    })
+}
+
+fn owners(state: &State) -> Result<ResolverPorts, Error> {
     let mut ports = BTreeMap::new();
     for directory in state::bridges(&state.path(""))? {
         let owner = state.part(directory.as_str()).read(OWNER)?.unwrap_or_default();
@@ -150,28 +192,44 @@ fn owners(state: &State) -> Result<BTreeMap<GroupId, u16>, Error> {
     Ok(ports)
 }
 
-/// `None` for a bridge without addresses, which has no name server.
-fn resolver(policy: &Policy, id: &GroupId, group: &Group, link: &Link) -> Option<Resolver> {
+/// Returns the bridges that have groups. One without addresses has no name server.
+async fn sites(policy: &Policy) -> Result<BTreeMap<IfName, Site>, Error> {
+    let mut sites = BTreeMap::new();
+    for (name, bridge) in &policy.bridges {
+        if !policy.groups.keys().any(|id| id.bridge == *name) {
+            continue;
+        }
+        let failed = |source| Error::Netlink { name: name.to_string(), step: "look it up", source };
+        let Some(link) = netlink::link(name).await.map_err(failed)? else { continue };
+        let gateways = gateways(&link);
+        if !gateways.is_empty() {
+            sites.insert(name.clone(), Site { index: link.index, gateways, domain: bridge.domain.clone() });
+        }
+    }
+    Ok(sites)
+}
+
+fn gateways(link: &Link) -> Vec<IpNet> {
     let global = link.addresses.iter().filter(|address| address.scope == Scope::Global);
     let mut gateways: Vec<IpNet> = global.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()).collect();
     gateways.sort();
-    if gateways.is_empty() {
-        return None;
-    }
-    let domain = policy.bridges.get(&id.bridge)?.domain.clone();
-    let own_suffix = format!(".{}", id.project.to_lowercase());
-    let mut names = String::new();
-    if let Some(domain) = &domain {
-        for (name, address) in &group.names {
-            let short = name.as_str().strip_suffix(own_suffix.as_str()).unwrap_or_default();
-            names += &format!("{address} {name}.{domain} {short}\n");
-        }
-        names.extend(gateways.iter().map(|gateway| format!("{} _gateway.{domain}\n", gateway.addr())));
-    }
-    Some(Resolver { index: link.index, gateways, domain, names })
+    gateways
 }
 
-fn arguments(state: &State, bridge: &IfName, resolver: &Resolver, port: u16) -> Vec<String> {
+/// Returns the names in the format of `/etc/hosts`.
+fn hosts_file(project: &str, resolver: &Resolver) -> String {
+    let Some(domain) = &resolver.site.domain else { return String::new() };
+    let own_suffix = format!(".{}", project.to_lowercase());
+    let mut text = String::new();
+    for (name, address) in &resolver.names {
+        let short = name.as_str().strip_suffix(own_suffix.as_str()).unwrap_or_default();
+        text += &format!("{address} {name}.{domain} {short}\n");
+    }
+    text.extend(resolver.site.gateways.iter().map(|gateway| format!("{} _gateway.{domain}\n", gateway.addr())));
+    text
+}
+
+fn arguments(state: &State, bridge: &IfName, site: &Site, port: u16) -> Vec<String> {
     let names = state.path(NAMES);
     let mut arguments = vec![
         "--conf-file=".to_owned(),
@@ -188,9 +246,9 @@ fn arguments(state: &State, bridge: &IfName, resolver: &Resolver, port: u16) -> 
         // Names without a dot are those of the default project.
         "--local=//".to_owned(),
     ];
-    arguments.extend(resolver.domain.iter().map(|domain| format!("--local=/{domain}/")));
-    arguments.extend(resolver.gateways.iter().map(|gateway| format!("--rev-server={}", gateway.trunc())));
-    arguments.extend(resolver.gateways.first().map(|gateway| format!("--server={}", gateway.addr())));
+    arguments.extend(site.domain.iter().map(|domain| format!("--local=/{domain}/")));
+    arguments.extend(site.gateways.iter().map(|gateway| format!("--rev-server={}", gateway.trunc())));
+    arguments.extend(site.gateways.first().map(|gateway| format!("--server={}", gateway.addr())));
     arguments
 }
 
@@ -205,14 +263,15 @@ async fn run(
 ) -> Result<(), Error> {
     let owner = format!("{} {}", id.bridge, id.project);
     // It must not begin with the name of the bridge, by which the bridge's own dnsmasq is recognised.
-    let tag = format!(".resolver {} {:?}", resolver.index, resolver.gateways);
+    let tag = format!(".resolver {} {:?}", resolver.site.index, resolver.site.gateways);
     let bridge = id.bridge.clone();
-    let resolver = resolver.clone();
+    let site = resolver.site.clone();
+    let names = hosts_file(&id.project, resolver);
     let prepare = move |state: &State| {
         state.create()?;
         state.write(OWNER, &owner)?;
-        state.write(NAMES, &resolver.names)?;
-        Ok((arguments(state, &bridge, &resolver, port), process::named(&state.path(PID))))
+        state.write(NAMES, &names)?;
+        Ok((arguments(state, &bridge, &site, port), process::named(&state.path(PID))))
     };
     let (arguments, running) = state.in_background(prepare).await?;
     match running {
@@ -226,7 +285,16 @@ async fn run(
         None => {}
     }
     let dnsmasq = Invocation::new(argv::PROGRAM).args(arguments).env(argv::TAG, tag);
-    runner.run(dnsmasq).await.map(drop).map_err(|source| command(&id.bridge, "start dnsmasq", source))
+    runner.run(dnsmasq).await.map_err(|source| command(&id.bridge, "start dnsmasq", source))?;
+    let unsubscribe = |state: &State| {
+        if let Some(daemon) = process::named(&state.path(PID))
+            && let Err(error) = subscriptions::cancel(daemon.pid)
+        {
+            tracing::debug!(%error, "a name server is still woken by changes of routes");
+        }
+        Ok(())
+    };
+    state.in_background(unsubscribe).await
 }
 
 /// Ends a process, and waits until its sockets are closed. It has nothing to save.

@@ -2,59 +2,98 @@
 //!
 //! ```text
 //! Policy --> tables basalt__tenants   constant rules; a new guest only adds elements to their sets
-//!        --> one dnsmasq per group    knows only the names that the group may resolve
-//!        --> state_dir/.tenants/      the elements of each interface, and the files of those dnsmasq processes
+//!        --> one dnsmasq per group    knows only the names that the group may resolve (see `Resolvers`)
+//!        --> state_dir/.tenants/      a record of each interface, and the files of those dnsmasq processes
 //! ```
 //! Tables and processes outlive the agent. Rules match the name of an interface, so they hold from its first packet on.
 
+mod batch;
 mod elements;
+mod groups;
+mod records;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use basalt_runtime::chain;
 use ipnet::IpNet;
+use nix::net::if_::if_nametoindex;
 
 use super::{Host, find};
-use crate::confinement::{Check, GroupId, Policy};
+use crate::confinement::{Check, Policy, ResolverPorts};
 use crate::dnsmasq::reserved::{self, AddressPool, Reservations};
-use crate::dnsmasq::resolvers::Resolvers;
+use crate::dnsmasq::resolvers::{self, Resolvers};
 use crate::state::State;
-use crate::{Error, HwAddr, IfName, Link, Scope};
-use elements::{Element, Ports};
-use tables::Tables;
+use crate::{Error, HwAddr, IfName, Scope, table};
+use groups::Groups;
+use tables::{Part, Tables};
 
-/// The file with the elements of all interfaces.
-const PORTS: &str = "ports";
+/// The directory with the records of the interfaces.
+const INTERFACES: &str = "interfaces";
+const RESOLVERS: &str = "resolvers";
 
-/// Brings this host to a [`Policy`].
+/// Brings the firewall of this host to a [`Policy`].
 #[derive(Debug)]
 pub struct Confiner {
     host: Arc<Host>,
     state: State,
     tables: Tables,
-    resolvers: Resolvers,
-    /// `None` until the file has been read.
-    ports: Option<Ports>,
-    numbers: BTreeMap<GroupId, u32>,
+    /// Whether the files of the previous agent have been read.
+    has_adopted: bool,
+    groups: Groups,
+    resolver_ports: ResolverPorts,
     /// The endpoints of the cluster, and the subnets that were last found for them and for this host.
     hosts: Option<(BTreeSet<String>, Vec<IpNet>)>,
     /// The interface indexes of the bridges that pass their packets to the inet table.
     filtering_bridges: BTreeSet<u32>,
 }
 
+/// The tables of a [`Confiner`] at one time.
+#[derive(Debug)]
+pub struct UnsavedTables {
+    state: State,
+    parts: Vec<Part>,
+}
+
+impl UnsavedTables {
+    /// Records them for [`Host::restore_tables`]. That takes longer with every guest, so a start must not wait for it.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub async fn save(self) -> Result<(), Error> {
+        let UnsavedTables { state, parts } = self;
+        let write = move |state: &State| {
+            state.create()?;
+            state.write(table::TEXT, &tables::replacement(&parts))
+        };
+        state.in_background(write).await
+    }
+}
+
+impl Host {
+    /// Creates the value for the name servers of confined guests; the host is not changed yet.
+    pub fn resolvers(&self) -> Resolvers {
+        Resolvers::new(Arc::clone(&self.runner), State::of_tenants(&self.state_dir).part(RESOLVERS))
+    }
+
+    /// Returns the packets that each rule of the [`Confiner`] has denied since the last call.
+    pub async fn take_denial_counters(&self) -> BTreeMap<String, u64> {
+        tables::take_counters(&*self.runner).await
+    }
+}
+
 impl Confiner {
     /// Creates the value; the host is not changed yet.
     pub fn new(host: Arc<Host>) -> Self {
-        let state = State::of_tenants(&host.state_dir);
         Confiner {
-            resolvers: Resolvers::new(state.part("resolvers")),
+            state: State::of_tenants(&host.state_dir),
             host,
-            state,
             tables: Tables::default(),
-            ports: None,
-            numbers: BTreeMap::new(),
+            has_adopted: false,
+            groups: Groups::default(),
+            resolver_ports: ResolverPorts::new(),
             hosts: None,
             filtering_bridges: BTreeSet::new(),
         }
@@ -66,32 +105,52 @@ impl Confiner {
     /// # Errors
     /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
     pub async fn enforce(&mut self, policy: &Policy, check: Check) -> Result<(), Error> {
-        let mut links = BTreeMap::new();
-        for name in policy.bridges.keys() {
-            links.extend(find(name).await?.map(|link| (name.clone(), link)));
-        }
         let hosts = self.hosts(policy, check).await?;
-        let resolvers = self.resolvers.ensure(&*self.host.runner, policy, &links, check).await;
-        let mut wanted = BTreeSet::new();
-        let mut ports = Ports::new();
-        self.number_groups(policy);
-        for (id, group) in &policy.groups {
-            let number = self.numbers[id];
-            let is_enclosed = policy.bridges.get(&id.bridge).is_some_and(|bridge| !bridge.has_other_machines);
-            ports.extend(elements::of_ports(group, number, is_enclosed));
-            wanted.extend(elements::of_group(id, group, number, resolvers.get(id).copied()));
+        if !self.has_adopted {
+            self.resolver_ports = resolvers::recorded_ports(&self.state.part(RESOLVERS)).await;
+            self.groups = Groups::new(self.state.part(INTERFACES).in_background(records::read).await?);
+            self.has_adopted = true;
         }
-        self.keep_former_ports(policy, &mut ports).await?;
-        wanted.extend(ports.values().flatten().cloned());
-        if !policy.bridges.is_empty() || !ports.is_empty() {
-            wanted.extend(elements::of_cluster(policy, &hosts));
+        let groups = &mut self.groups;
+        groups.update(policy, &self.resolver_ports);
+        // The device of an attached interface may not be unplugged yet, or its instance may be missing from a restored state.
+        let mut former = groups.former_ports();
+        former.retain(|name| !policy.released.contains(name));
+        groups.retain_former_ports(&attached(&self.host, former).await?);
+        let mut parts = groups.parts();
+        if !policy.bridges.is_empty() || !parts.is_empty() {
+            parts.push(Arc::new(elements::of_cluster(policy, &hosts)));
         }
-        match check {
-            Check::Changes => self.tables.update(&*self.host.runner, wanted).await?,
-            Check::Everything => self.tables.repair(&*self.host.runner, wanted).await?,
+        self.tables.update(&*self.host.runner, parts).await?;
+        let unsaved = groups.take_unsaved();
+        if !unsaved.is_empty() {
+            let write = move |state: &State| records::write(state, &unsaved);
+            // A full disk must not keep rules from being loaded.
+            if let Err(error) = self.state.part(INTERFACES).in_background(write).await {
+                tracing::warn!(error = chain(&error), "cannot record the confined interfaces");
+            }
         }
-        self.remember(ports).await;
-        self.filter_bridges(policy, &links, check).await
+        self.filter_bridges(policy, check).await
+    }
+
+    /// Sets the ports to which the next [`Confiner::enforce`] sends DNS queries. Returns whether they have changed.
+    pub fn set_resolver_ports(&mut self, ports: ResolverPorts) -> bool {
+        let have_changed = self.resolver_ports != ports;
+        self.resolver_ports = ports;
+        have_changed
+    }
+
+    /// Undoes what other programs have changed in the tables. It takes longer with every guest.
+    ///
+    /// # Errors
+    /// The tables cannot be listed or loaded.
+    pub async fn repair(&mut self) -> Result<(), Error> {
+        self.tables.repair(&*self.host.runner).await
+    }
+
+    /// Returns the tables, once after each change.
+    pub fn take_unsaved(&mut self) -> Option<UnsavedTables> {
+        Some(UnsavedTables { parts: self.tables.take_unsaved()?, state: self.state.clone() })
     }
 
     /// Gives each client one IPv4 address of a bridge whose DHCP server would otherwise choose, so that the address can
@@ -107,20 +166,6 @@ impl Confiner {
     ) -> Result<Reservations, Error> {
         let state = State::new(&self.host.state_dir, bridge);
         state.in_background(move |state| reserved::update(state, &pool, &clients)).await
-    }
-
-    /// Returns the packets that each rule has denied since the last call.
-    pub async fn take_counters(&self) -> BTreeMap<String, u64> {
-        self.tables.take_counters(&*self.host.runner).await
-    }
-
-    /// Gives each new group the lowest free number. The others keep theirs, and so their elements.
-    fn number_groups(&mut self, policy: &Policy) {
-        self.numbers.retain(|id, _| policy.groups.contains_key(id));
-        let used: BTreeSet<u32> = self.numbers.values().copied().collect();
-        let free = (1..u32::MAX).filter(|number| !used.contains(number));
-        let new: Vec<GroupId> = policy.groups.keys().filter(|id| !self.numbers.contains_key(*id)).cloned().collect();
-        self.numbers.extend(new.into_iter().zip(free));
     }
 
     /// Returns the addresses of the cluster's endpoints, and the subnets of this host's own interfaces: the members may
@@ -146,84 +191,37 @@ impl Confiner {
         Ok(subnets)
     }
 
-    /// Adds the interfaces that were confined and are still on one of our bridges, unless they are released. Their device
-    /// may not be unplugged yet, or their instance may be missing from a restored state.
-    async fn keep_former_ports(&mut self, policy: &Policy, ports: &mut Ports) -> Result<(), Error> {
-        if self.ports.is_none() {
-            let text = self.state.in_background(|state| state.read(PORTS)).await?;
-            self.ports = Some(parse_ports(&text.unwrap_or_default()));
-        }
-        let former = self.ports.iter().flatten();
-        let former: Vec<_> =
-            former.filter(|(name, _)| !ports.contains_key(*name) && !policy.released.contains(*name)).collect();
-        if former.is_empty() {
-            return Ok(());
-        }
-        let links = self.host.list_links().await?;
-        let ours = links.iter().filter(|link| link.alias.as_deref() == Some(self.host.alias.as_str()));
-        let bridges: BTreeSet<u32> = ours.map(|link| link.index).collect();
-        let attached = links.iter().filter(|link| link.master.is_some_and(|master| bridges.contains(&master)));
-        let attached: BTreeSet<&str> = attached.map(|link| link.name.as_str()).collect();
-        for (name, loaded) in former {
-            if attached.contains(name.as_str()) {
-                ports.insert(name.clone(), elements::of_former_port(name, loaded));
-            }
-        }
-        Ok(())
-    }
-
-    /// Records the interfaces for the next agent. A full disk must not keep rules from being loaded.
-    async fn remember(&mut self, ports: Ports) {
-        if self.ports.as_ref() == Some(&ports) {
-            return;
-        }
-        let text = format_ports(&ports);
-        self.ports = Some(ports);
-        let write = move |state: &State| state.create().and_then(|()| state.write(PORTS, &text));
-        if let Err(error) = self.state.in_background(write).await {
-            tracing::warn!(error = basalt_runtime::chain(&error), "cannot record the confined interfaces");
-        }
-    }
-
     /// Makes the bridges with confined guests pass the packets between their ports to the inet table.
-    async fn filter_bridges(
-        &mut self,
-        policy: &Policy,
-        links: &BTreeMap<IfName, Link>,
-        check: Check,
-    ) -> Result<(), Error> {
+    async fn filter_bridges(&mut self, policy: &Policy, check: Check) -> Result<(), Error> {
         if check == Check::Everything {
             self.filtering_bridges.clear();
         }
-        for (id, group) in &policy.groups {
-            let Some(link) = links.get(&id.bridge) else { continue };
-            if group.ports.is_empty() || self.filtering_bridges.contains(&link.index) {
-                continue;
+        for bridge in policy.bridges.keys() {
+            if policy.groups.iter().any(|(id, group)| id.bridge == *bridge && !group.ports.is_empty())
+                && let Ok(index) = if_nametoindex(bridge.as_str())
+                && !self.filtering_bridges.contains(&index)
+            {
+                self.host.enable_br_netfilter(bridge).await?;
+                self.filtering_bridges.insert(index);
             }
-            self.host.enable_br_netfilter(&id.bridge).await?;
-            self.filtering_bridges.insert(link.index);
         }
         Ok(())
     }
 }
 
-fn format_ports(ports: &Ports) -> String {
-    let mut text = String::new();
-    for (name, elements) in ports {
-        text.extend(elements.iter().map(|element| format!("{name}\t{}\t{}\n", element.set, element.text)));
-    }
-    text
-}
-
-fn parse_ports(text: &str) -> Ports {
-    let mut ports = Ports::new();
-    for line in text.lines() {
-        let fields: Vec<&str> = line.split('\t').collect();
-        if let [name, set, element] = fields[..]
-            && let Ok(name) = IfName::new(name)
-        {
-            ports.entry(name).or_default().push(Element::bridge(set.to_owned(), element.to_owned()));
+/// Returns those of these interfaces that are on one of our bridges.
+async fn attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfName>, Error> {
+    let mut masters = Vec::new();
+    for name in names {
+        if let Some(master) = find(&name).await?.and_then(|link| link.master) {
+            masters.push((name, master));
         }
     }
-    ports
+    if masters.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let links = host.list_links().await?;
+    let ours = links.iter().filter(|link| link.alias.as_deref() == Some(host.alias.as_str()));
+    let bridges: BTreeSet<u32> = ours.map(|link| link.index).collect();
+    Ok(masters.into_iter().filter(|(_, master)| bridges.contains(master)).map(|(name, _)| name).collect())
 }

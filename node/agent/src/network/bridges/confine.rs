@@ -4,93 +4,185 @@
 //! new guests of its project on other members, follow in the background.
 
 mod interfaces;
+mod planner;
 mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use basalt_model::instance::Instance;
 use basalt_model::keys::bridge;
 use basalt_model::level::LEVEL_11;
 use basalt_model::network::Network;
 use basalt_model::restriction::confinement;
-use basalt_model::{InstanceId, NetworkName, NodeId, ProjectName, StateView, Version};
+use basalt_model::{NetworkName, StateView};
 use basalt_net::confinement::Check;
-use basalt_net::{AddressPool, Confiner, Host, HwAddr, IfName};
+use basalt_net::{AddressPool, Confiner, Host, HwAddr, IfName, Resolvers};
 use basalt_runtime::chain;
+use tokio::sync::{Mutex, Notify};
 
 use super::{Networks, defined_bridges};
 use crate::Context;
 use interfaces::{Guest, Ipv4};
+use planner::Planner;
 use policy::Reserved;
 
-/// The confinement that this host has, and the guests from which it follows.
+/// How often the tables are compared with the policy while no other program is seen to change them. Tenants cannot start
+/// meanwhile, and it takes longer with every guest.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The confinement that this host has.
 #[derive(Debug)]
 pub(super) struct Enforcement {
     confiner: Confiner,
-    /// The guests here and those that they may reach, each with the version of the state that it was read from.
-    guests: BTreeMap<InstanceId, (Version, Guest)>,
-    /// The version from which all guests were last read.
-    version: Option<Version>,
-    reserved: Reserved,
+    planner: Planner,
     /// Bridges whose DHCP servers do not have the reserved addresses yet.
     outdated_bridges: BTreeSet<NetworkName>,
     is_applied: bool,
+    /// When the tables were last known to be intact.
+    repaired: Option<Instant>,
+}
+
+/// The work for confinement that no start waits for.
+#[derive(Debug)]
+pub(crate) struct Upkeep {
+    /// Locked before the enforcement.
+    resolvers: Mutex<Resolvers>,
+    /// Locked before the enforcement, so that the latest tables are saved last.
+    saving: Mutex<()>,
+    /// Notified when the name servers differ from the policy.
+    resolvers_outdated: Notify,
+    is_firewall_watched: AtomicBool,
+    has_firewall_changed: AtomicBool,
+}
+
+impl Upkeep {
+    pub(super) fn new(host: &Host) -> Self {
+        Upkeep {
+            resolvers: Mutex::new(host.resolvers()),
+            saving: Mutex::default(),
+            resolvers_outdated: Notify::new(),
+            is_firewall_watched: AtomicBool::new(false),
+            has_firewall_changed: AtomicBool::new(false),
+        }
+    }
+
+    /// Records whether the changes of other programs are reported from now on.
+    pub(crate) fn set_firewall_watched(&self, is_watched: bool) {
+        self.note_firewall_change();
+        self.is_firewall_watched.store(is_watched, Ordering::SeqCst);
+    }
+
+    pub(crate) fn note_firewall_change(&self) {
+        self.has_firewall_changed.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether another program may have changed the tables since the last call.
+    fn take_firewall_change(&self) -> bool {
+        self.has_firewall_changed.swap(false, Ordering::SeqCst) || !self.is_firewall_watched.load(Ordering::SeqCst)
+    }
 }
 
 impl Networks {
     /// Brings the confinement of all guests here to the latest state.
     pub(crate) async fn confine_all(&self, ctx: &Context, check: Check) {
-        let view = ctx.cluster.view();
-        if view.feature_level < LEVEL_11 {
+        if ctx.cluster.view().feature_level < LEVEL_11 {
             return;
         }
-        // Before the lock is taken: this takes longer with every guest, and starts must not wait for it.
-        let guests = relevant_guests(&view, ctx.me);
-        let mut enforcement = self.enforcement.lock().await;
-        enforcement.replace_guests(view.version, guests);
         if check == Check::Everything {
-            for (rule, packets) in enforcement.confiner.take_counters().await {
+            for (rule, packets) in self.host.take_denial_counters().await {
                 ctx.metrics.denied_packets.with_label_values(&[rule.as_str()]).inc_by(packets);
             }
         }
-        if let Err(why) = enforcement.apply(ctx, check).await {
+        let mut enforcement = self.enforcement.lock().await;
+        let mut outcome = enforcement.apply(ctx, check).await;
+        if outcome.is_ok() && check == Check::Everything {
+            outcome = enforcement.repair(self.upkeep.take_firewall_change()).await;
+        }
+        if let Err(why) = outcome {
             tracing::warn!(why, "cannot confine the guests of restricted projects; trying again");
         }
         let outdated = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
         self.serve_reserved(ctx, outdated).await;
+        self.serve_names(ctx, check).await;
+        self.save_confinement().await;
     }
 
     /// Confines an instance, if its project is restricted. After an error, it must not start.
     pub(crate) async fn admit(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
-        let Some(confined) = confinement::of(view, &instance.project) else { return Ok(()) };
+        if confinement::of(view, &instance.project).is_none() {
+            return Ok(());
+        }
         let guest = interfaces::guest(view, instance, ctx.me);
         if guest.interfaces.is_empty() {
             return Ok(());
         }
         let mut enforcement = self.enforcement.lock().await;
-        let is_current = match enforcement.guests.get(&instance.id) {
-            Some((version, known)) => *known == guest || *version > view.version,
-            None => false,
-        };
-        if !is_current {
-            enforcement.guests.insert(instance.id, (view.version, guest.clone()));
-            for other in view.instances.values().filter(|other| confined.projects.contains(&other.project)) {
-                let read = || (view.version, interfaces::guest(view, other, ctx.me));
-                enforcement.guests.entry(other.id).or_insert_with(read);
-            }
+        let latest = ctx.cluster.view();
+        let mut has_changed = enforcement.planner.read(&latest, ctx.me);
+        // The plan of a move can have another project and other devices.
+        let moving = latest.instances.get(&instance.id).and_then(|saved| saved.placement.moving());
+        if moving.is_some_and(|moving| moving.to == Some(ctx.me)) && instance.placement.moving().is_none() {
+            has_changed |= enforcement.planner.anticipate(&latest, ctx.me, instance.id, guest);
         }
-        if !is_current || !enforcement.is_applied || refusal(&guest, &enforcement.reserved).is_some() {
+        if has_changed || !enforcement.is_applied || enforcement.refusal(instance).is_some() {
             let applied = enforcement.apply(ctx, Check::Changes).await;
             applied.map_err(|why| format!("this member cannot confine the guests of restricted projects: {why}"))?;
+            self.upkeep.resolvers_outdated.notify_one();
         }
-        let refusal = refusal(&guest, &enforcement.reserved);
+        let refusal = enforcement.refusal(instance);
         let outdated = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
         self.serve_reserved(ctx, outdated).await;
         refusal.map_or(Ok(()), Err)
+    }
+
+    /// Keeps the name servers current between two passes, until shutdown. The queries of a guest without one are refused.
+    pub(crate) async fn follow_names(&self, ctx: &Context) {
+        loop {
+            tokio::select! {
+                () = ctx.supervisor.shutdown().cancelled() => return,
+                () = self.upkeep.resolvers_outdated.notified() => {}
+            }
+            if self.unknown_guests.check(ctx).await.is_ok() {
+                self.serve_names(ctx, Check::Changes).await;
+            }
+        }
+    }
+
+    /// Brings the name servers to the policy, and then has the firewall send the queries to them.
+    async fn serve_names(&self, ctx: &Context, check: Check) {
+        let mut resolvers = self.upkeep.resolvers.lock().await;
+        let policy = self.enforcement.lock().await.planner.policy().clone();
+        let served = async {
+            let ports = resolvers.ensure(&policy, check).await.map_err(|error| chain(&error))?;
+            let mut enforcement = self.enforcement.lock().await;
+            if enforcement.confiner.set_resolver_ports(ports) {
+                enforcement.apply(ctx, Check::Changes).await
+            } else {
+                Ok(())
+            }
+        };
+        if let Err(why) = served.await {
+            tracing::warn!(why, "cannot serve the names of restricted projects; trying again");
+        }
+        if resolvers.has_deferred_work() {
+            self.upkeep.resolvers_outdated.notify_one();
+        }
+    }
+
+    async fn save_confinement(&self) {
+        let _one = self.upkeep.saving.lock().await;
+        let unsaved = self.enforcement.lock().await.confiner.take_unsaved();
+        if let Some(tables) = unsaved
+            && let Err(error) = tables.save().await
+        {
+            tracing::warn!(error = chain(&error), "cannot record the firewall rules of restricted projects");
+        }
     }
 
     /// Gives the DHCP servers of these bridges their reserved addresses.
@@ -109,77 +201,67 @@ impl Enforcement {
     pub(super) fn new(host: Arc<Host>) -> Self {
         Enforcement {
             confiner: Confiner::new(host),
-            guests: BTreeMap::new(),
-            version: None,
-            reserved: Reserved::new(),
+            planner: Planner::default(),
             outdated_bridges: BTreeSet::new(),
             is_applied: false,
+            repaired: None,
         }
     }
 
-    /// Replaces the guests by those of one version of the state, except those that were admitted from a later one.
-    fn replace_guests(&mut self, version: Version, guests: BTreeMap<InstanceId, Guest>) {
-        if self.version > Some(version) {
-            return;
-        }
-        self.version = Some(version);
-        self.guests.retain(|_, (admitted, _)| *admitted > version);
-        for (id, guest) in guests {
-            self.guests.entry(id).or_insert((version, guest));
-        }
-    }
-
+    /// Brings the firewall to the latest state.
     async fn apply(&mut self, ctx: &Context, check: Check) -> Result<(), String> {
         self.is_applied = false;
         let view = ctx.cluster.view();
-        if self.version.is_none() {
-            // An incoming migration can come before the first pass. Loading only its guest would cut off the others.
-            self.replace_guests(view.version, relevant_guests(&view, ctx.me));
+        self.planner.read(&view, ctx.me);
+        for network in defined_bridges(&view).filter(|network| interfaces::leases_freely(network)) {
+            self.reserve(network).await;
         }
-        let guests: Vec<&Guest> = self.guests.values().map(|(_, guest)| guest).collect();
-        for network in defined_bridges(&view) {
-            let Some(pool) = address_pool(network, &guests) else { continue };
-            let Ok(name) = IfName::new(network.name.as_str()) else { continue };
-            match self.confiner.reserve(&name, pool, requests(network, &guests)).await {
-                Ok(reservations) => {
-                    if reservations.have_changed {
-                        self.outdated_bridges.insert(network.name.clone());
-                    }
-                    self.reserved.insert(network.name.clone(), reservations.addresses);
-                }
-                // The rules are loaded all the same; guests without an address cannot send.
-                Err(error) => tracing::warn!(%name, error = chain(&error), "cannot reserve addresses"),
-            }
-        }
-        let policy = policy::build(&view, ctx.me, &guests, &self.reserved);
-        self.confiner.enforce(&policy, check).await.map_err(|error| chain(&error))?;
+        self.confiner.enforce(self.planner.policy(), check).await.map_err(|error| chain(&error))?;
         self.is_applied = true;
         Ok(())
     }
-}
 
-/// Returns the guests here, and those on other members that the confined ones may reach.
-fn relevant_guests(view: &StateView, me: NodeId) -> BTreeMap<InstanceId, Guest> {
-    let here: BTreeMap<InstanceId, Guest> =
-        view.concerning(me).map(|instance| (instance.id, interfaces::guest(view, instance, me))).collect();
-    let projects: BTreeSet<&ProjectName> = here.values().map(|guest| &guest.project).collect();
-    let reachable: BTreeSet<ProjectName> = projects
-        .into_iter()
-        .filter_map(|project| confinement::of(view, project))
-        .flat_map(|confined| confined.projects)
-        .collect();
-    let mut guests = here;
-    for instance in view.instances.values().filter(|instance| reachable.contains(&instance.project)) {
-        guests.entry(instance.id).or_insert_with(|| interfaces::guest(view, instance, me));
+    async fn reserve(&mut self, network: &Network) {
+        let guests: Vec<&Guest> = self.planner.guests().collect();
+        let Some(pool) = address_pool(network, &guests) else { return };
+        let Ok(name) = IfName::new(network.name.as_str()) else { return };
+        let requests = requests(network, &guests);
+        match self.confiner.reserve(&name, pool, requests).await {
+            Ok(reservations) => {
+                if reservations.have_changed {
+                    self.outdated_bridges.insert(network.name.clone());
+                }
+                self.planner.set_reserved(&network.name, reservations.addresses);
+            }
+            // The rules are loaded all the same; guests without an address cannot send.
+            Err(error) => tracing::warn!(%name, error = chain(&error), "cannot reserve addresses"),
+        }
     }
-    guests
+
+    /// Undoes the changes of other programs, if there may be any.
+    async fn repair(&mut self, has_firewall_changed: bool) -> Result<(), String> {
+        if !has_firewall_changed && self.repaired.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
+            return Ok(());
+        }
+        self.repaired = None;
+        self.is_applied = false;
+        self.confiner.repair().await.map_err(|error| chain(&error))?;
+        self.repaired = Some(Instant::now());
+        self.is_applied = true;
+        Ok(())
+    }
+
+    /// Returns why an instance may not run here.
+    fn refusal(&self, instance: &Instance) -> Option<String> {
+        match self.planner.guest(instance.id) {
+            Some(guest) if guest.is_here => refusal(guest, self.planner.reserved()),
+            Some(_) | None => Some("it is no longer placed on this member".to_owned()),
+        }
+    }
 }
 
-/// Returns the addresses that can be reserved on a bridge; `None` if its members do not choose addresses.
+/// Returns the addresses that can be reserved on a bridge whose members choose addresses.
 fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
-    if !interfaces::leases_freely(network) {
-        return None;
-    }
     let subnet = network.subnet4()?;
     let mut ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
     if ranges.is_empty() {

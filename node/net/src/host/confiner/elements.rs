@@ -1,20 +1,18 @@
 //! The elements of the sets in `rules.nft`: pure functions of the policy.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use basalt_model::Mac;
+use basalt_model::network::balance::Transport;
 use basalt_model::network::{eui64, span};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use crate::IfName;
-use crate::confinement::{Group, GroupId, Policy, Sources};
+use crate::confinement::{Group, GroupId, Policy, Port, Sources};
+use crate::{HwAddr, IfName};
 
 pub(super) const TABLE: &str = "basalt__tenants";
-/// The map from interfaces to the marks of their groups.
-const GROUPS: &str = "groups";
 /// The mark of group 0, which reaches only the internet.
 const FIRST_MARK: u32 = 0xd000_0000;
 /// OVN's databases, and the ports on which their servers replicate them.
@@ -41,188 +39,206 @@ impl Family {
     }
 }
 
-/// One element of a set or map, in the syntax of nft.
+/// One part of the key of an element, or its value. It is displayed in the syntax of nft.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Field {
+    Interface(IfName),
+    Mac(HwAddr),
+    Address(IpAddr),
+    Mark(u32),
+    Port(u16),
+    /// Bytes of a packet for which nft has no name.
+    Raw(Vec<u8>),
+    /// A range or a keyword, which only nft can translate for the kernel.
+    Text(String),
+}
+
+impl Field {
+    fn text(value: impl Display) -> Self {
+        Field::Text(value.to_string())
+    }
+
+    fn raw_address(address: Ipv6Addr) -> Self {
+        Field::Raw(address.octets().to_vec())
+    }
+}
+
+impl Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Field::Interface(name) => write!(f, "\"{name}\""),
+            Field::Mac(mac) => write!(f, "{mac}"),
+            Field::Address(address) => write!(f, "{address}"),
+            Field::Mark(mark) => write!(f, "{mark:#x}"),
+            Field::Port(port) => write!(f, "{port}"),
+            Field::Raw(bytes) => {
+                f.write_str("0x")?;
+                bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+            }
+            Field::Text(text) => f.write_str(text),
+        }
+    }
+}
+
+/// One element of a set or map. It is displayed in the syntax of nft.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Element {
     pub(super) family: Family,
-    pub(super) set: Cow<'static, str>,
-    pub(super) text: String,
+    pub(super) set: &'static str,
+    pub(super) key: Vec<Field>,
+    /// `None` in a set.
+    pub(super) value: Option<Field>,
 }
 
 impl Element {
-    pub(super) fn bridge(set: impl Into<Cow<'static, str>>, text: String) -> Self {
-        Element { family: Family::Bridge, set: set.into(), text }
+    fn bridge(set: &'static str, key: Vec<Field>) -> Self {
+        Element { family: Family::Bridge, set, key, value: None }
     }
 
-    fn inet(set: impl Into<Cow<'static, str>>, text: String) -> Self {
-        Element { family: Family::Inet, set: set.into(), text }
+    fn inet(set: &'static str, key: Vec<Field>) -> Self {
+        Element { family: Family::Inet, set, key, value: None }
+    }
+
+    fn with_value(self, value: Field) -> Self {
+        Element { value: Some(value), ..self }
     }
 }
 
-/// The elements whose key is an interface, by interface.
-pub(super) type Ports = BTreeMap<IfName, Vec<Element>>;
-
-/// The name of the set for the family of an address.
-fn set_for(set: &str, address: IpAddr) -> String {
-    format!("{set}{}", if address.is_ipv4() { 4 } else { 6 })
-}
-
-fn mark(number: u32) -> String {
-    format!("{:#x}", FIRST_MARK + number)
-}
-
-/// Returns the elements of the interfaces of a group.
-pub(super) fn of_ports(group: &Group, number: u32, is_enclosed: bool) -> Ports {
-    let mut ports = Ports::new();
-    for port in &group.ports {
-        let name = format!("\"{}\"", port.name);
-        let mut elements = vec![Element::bridge(GROUPS, format!("{name} : {}", mark(number)))];
-        if is_enclosed {
-            elements.push(Element::bridge("enclosed", name.clone()));
+impl Display for Element {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut separator = "";
+        for field in &self.key {
+            write!(f, "{separator}{field}")?;
+            separator = " . ";
         }
-        if let Some(sources) = &port.sources {
-            elements.extend(of_sources(&name, sources));
-            elements.push(Element::bridge("filtered", name));
+        match &self.value {
+            Some(value) => write!(f, " : {value}"),
+            None => Ok(()),
         }
-        ports.insert(port.name.clone(), elements);
     }
-    ports
 }
 
-fn of_sources(port: &str, sources: &Sources) -> Vec<Element> {
+/// Chooses the set for the family of an address.
+fn set_for(address: IpAddr, ipv4: &'static str, ipv6: &'static str) -> &'static str {
+    if address.is_ipv4() { ipv4 } else { ipv6 }
+}
+
+fn mark(number: u32) -> Field {
+    Field::Mark(FIRST_MARK + number)
+}
+
+/// Returns the elements of an interface in the group with this number.
+pub(super) fn of_port(port: &Port, number: u32, is_enclosed: bool) -> Vec<Element> {
+    let named = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
+    let mut elements = vec![named("groups").with_value(mark(number))];
+    if is_enclosed {
+        elements.push(named("enclosed"));
+    }
+    if let Some(sources) = &port.sources {
+        elements.push(named("filtered"));
+        elements.extend(of_sources(&port.name, sources, number));
+    }
+    elements
+}
+
+fn of_sources(port: &IfName, sources: &Sources, number: u32) -> Vec<Element> {
     let Some(mac) = sources.mac else { return Vec::new() };
-    let element = |set: &str, value: &dyn Display| Element::bridge(set.to_owned(), format!("{port} . {value}"));
-    let raw = |address: Ipv6Addr| format!("0x{:032x}", u128::from(address));
-    let raw_mac = format!("0x{}", mac.to_string().replace(':', ""));
-    let mut elements = vec![element("macs", &mac), element("dhcp_clients", &raw_mac)];
+    let element = |set, field| Element::bridge(set, vec![Field::Interface(port.clone()), field]);
+    let mut elements = vec![element("macs", Field::Mac(mac)), element("dhcp_clients", Field::Raw(mac.0.to_vec()))];
+    for &address in &sources.addresses {
+        let key = vec![Field::Interface(port.clone()), Field::Mac(mac), Field::Address(address)];
+        elements.push(Element::bridge(set_for(address, "senders4", "senders6"), key).with_value(mark(number)));
+    }
     let link_local = eui64(LINK_LOCAL6, Mac(mac.0)).map(IpAddr::V6);
     for address in sources.addresses.iter().copied().chain(link_local) {
-        elements.push(element(&set_for("sources", address), &address));
+        elements.push(element(set_for(address, "sources4", "sources6"), Field::Address(address)));
         if let IpAddr::V6(address) = address {
-            elements.push(element("targets", &raw(address)));
+            elements.push(element("targets", Field::raw_address(address)));
         }
     }
     for route in IpNet::aggregate(&sources.routes) {
-        elements.push(element(&set_for("routes", route.addr()), &route));
+        elements.push(element(set_for(route.addr(), "routes4", "routes6"), Field::text(route)));
         if let IpNet::V6(route) = route {
-            elements.push(element("target_routes", &format!("{}-{}", raw(route.network()), raw(route.broadcast()))));
+            let first = Field::raw_address(route.network());
+            let last = Field::raw_address(route.broadcast());
+            elements.push(element("target_routes", Field::Text(format!("{first}-{last}"))));
         }
     }
     elements
 }
 
-/// Returns the elements of an interface that the policy no longer has. It keeps its addresses, but leaves its group, whose
-/// number may go to another project.
-pub(super) fn of_former_port(name: &IfName, elements: &[Element]) -> Vec<Element> {
-    let others = elements.iter().filter(|element| element.set != GROUPS).cloned();
-    others.chain([Element::bridge(GROUPS, format!("\"{name}\" : {}", mark(0)))]).collect()
-}
-
 /// Returns the elements that say what a group may reach. `resolver` is the port of its name server.
 pub(super) fn of_group(id: &GroupId, group: &Group, number: u32, resolver: Option<u16>) -> Vec<Element> {
-    let mark = mark(number);
+    let key = |field| vec![mark(number), field];
     let mut elements = Vec::new();
-    for peer in &group.peers {
-        elements.push(Element::bridge("peers", format!("{mark} . {peer}")));
+    for &peer in &group.peers {
+        elements.push(Element::bridge("peers", key(Field::Mac(peer))));
     }
-    for address in &group.addresses {
-        elements.push(Element::inet(set_for("guests", *address), format!("{mark} . {address}")));
+    for &address in &group.addresses {
+        elements.push(Element::inet(set_for(address, "guests4", "guests6"), key(Field::Address(address))));
     }
     for subnet in IpNet::aggregate(&group.subnets) {
-        elements.push(Element::inet(set_for("opened", subnet.addr()), format!("{mark} . {subnet}")));
+        elements.push(Element::inet(set_for(subnet.addr(), "opened4", "opened6"), key(Field::text(subnet))));
     }
     if let Some(port) = resolver {
-        for client in &group.clients {
-            elements.push(Element::inet("resolvers", format!("\"{}\" . {client} : {port}", id.bridge)));
+        for &client in &group.clients {
+            let key = vec![Field::Interface(id.bridge.clone()), Field::Mac(client)];
+            elements.push(Element::inet("resolvers", key).with_value(Field::Port(port)));
         }
     }
     elements
 }
 
 /// Returns the elements that apply to all groups. `hosts` are the subnets in which members are.
-pub(super) fn of_cluster(policy: &Policy, hosts: &[IpNet]) -> Vec<Element> {
-    let mut elements = Vec::new();
+pub(super) fn of_cluster(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Element> {
+    let mut elements = BTreeSet::new();
+    let mut add = |set, key| elements.insert(Element::inet(set, key));
     for (name, bridge) in &policy.bridges {
-        let name = format!("\"{name}\"");
-        elements.push(Element::inet("same_bridge", format!("{name} . {name}")));
-        for server in &bridge.name_servers {
-            elements.push(Element::inet(set_for("name_servers", *server), format!("{name} . {server}")));
+        let name = Field::Interface(name.clone());
+        add("same_bridge", vec![name.clone(), name.clone()]);
+        for &server in &bridge.name_servers {
+            add(set_for(server, "name_servers4", "name_servers6"), vec![name.clone(), Field::Address(server)]);
         }
         if !bridge.has_other_machines {
-            elements.push(Element::inet("enclosed_bridges", name.clone()));
+            add("enclosed_bridges", vec![name.clone()]);
         }
-        elements.push(Element::inet("bridges", name));
+        add("bridges", vec![name]);
     }
     let configured = policy.cluster_endpoints.iter().filter_map(|endpoint| endpoint.rsplit_once(':')?.1.parse().ok());
     for port in configured.chain(OVN_DATABASE_PORTS) {
-        elements.push(Element::inet("cluster_ports", format!("tcp . {port}")));
+        add("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
     }
     for port in [span::PORT, GENEVE_PORT] {
-        elements.push(Element::inet("cluster_ports", format!("udp . {port}")));
+        add("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
     }
-    let protected = [hosts, policy.protected.as_slice()].concat();
-    for (set, subnets) in [("hosts", [hosts, &[LINK_LOCAL4]].concat()), ("protected", protected)] {
-        for subnet in IpNet::aggregate(&subnets) {
-            elements.push(Element::inet(set_for(set, subnet.addr()), subnet.to_string()));
-        }
+    for subnet in IpNet::aggregate(&[hosts, &[LINK_LOCAL4]].concat()) {
+        add(set_for(subnet.addr(), "hosts4", "hosts6"), vec![Field::text(subnet)]);
+    }
+    for subnet in IpNet::aggregate(&[hosts, policy.protected.as_slice()].concat()) {
+        add(set_for(subnet.addr(), "protected4", "protected6"), vec![Field::text(subnet)]);
     }
     for service in &policy.services {
-        let set = set_for(&format!("{}_services", service.transport.as_str()), service.address);
-        let text = format!("{} . {}-{}", service.address, service.first_port, service.last_port);
-        elements.push(Element::inet(set, text));
+        let set = match service.transport {
+            Transport::Tcp => set_for(service.address, "tcp_services4", "tcp_services6"),
+            Transport::Udp => set_for(service.address, "udp_services4", "udp_services6"),
+        };
+        let ports = Field::Text(format!("{}-{}", service.first_port, service.last_port));
+        add(set, vec![Field::Address(service.address), ports]);
     }
-    elements.extend(policy.web_port.map(|port| Element::inet("web_ports", port.to_string())));
+    if let Some(port) = policy.web_port {
+        add("web_ports", vec![Field::Port(port)]);
+    }
     elements
 }
 
-/// Returns the commands that turn the elements `before` into those `after`.
-pub(super) fn changes(before: &BTreeSet<Element>, after: &BTreeSet<Element>) -> String {
-    commands("delete", before.difference(after)) + &commands("add", after.difference(before))
-}
-
-fn commands<'a>(verb: &str, elements: impl Iterator<Item = &'a Element>) -> String {
-    let elements: Vec<&Element> = elements.collect();
+/// Returns the commands of nft that `add` or `delete` these elements.
+pub(super) fn commands(verb: &str, elements: &BTreeSet<&Element>) -> String {
+    let elements: Vec<&Element> = elements.iter().copied().collect();
     let mut script = String::new();
     for of_set in elements.chunk_by(|one, next| one.family == next.family && one.set == next.set) {
         let Element { family, set, .. } = of_set[0];
-        let texts: Vec<&str> = of_set.iter().map(|element| element.text.as_str()).collect();
+        let texts: Vec<String> = of_set.iter().map(ToString::to_string).collect();
         script += &format!("{verb} element {} {TABLE} {set} {{ {} }}\n", family.as_str(), texts.join(", "));
     }
     script
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::HwAddr;
-    use crate::confinement::Port;
-
-    /// The elements of projects with one guest each.
-    fn projects(count: u8) -> BTreeSet<Element> {
-        let mut elements = BTreeSet::new();
-        for number in 1..=count {
-            let mac = HwAddr([0, 0x16, 0x3e, 0, 0, number]);
-            let address = IpAddr::from([10, 0, 0, number]);
-            let sources = Sources { mac: Some(mac), addresses: vec![address], routes: Vec::new() };
-            let group = Group {
-                ports: vec![Port { name: IfName::new(format!("bst{number}")).unwrap(), sources: Some(sources) }],
-                peers: [mac].into(),
-                addresses: [address].into(),
-                ..Group::default()
-            };
-            let id = GroupId { bridge: IfName::new("br0").unwrap(), project: number.to_string() };
-            elements.extend(of_ports(&group, number.into(), true).into_values().flatten());
-            elements.extend(of_group(&id, &group, number.into(), None));
-        }
-        elements
-    }
-
-    #[test]
-    fn a_new_guest_adds_as_many_elements_among_many_as_among_few() {
-        let among_few = changes(&projects(1), &projects(2));
-        let among_many = changes(&projects(200), &projects(201));
-        assert!(among_few.contains("add element bridge basalt__tenants sources4 { \"bst2\" . 10.0.0.2 }\n"));
-        assert_eq!(among_few.lines().count(), among_many.lines().count());
-        assert!(!among_many.contains(',') && !among_many.contains("delete"), "{among_many}");
-    }
 }

@@ -1,103 +1,150 @@
 //! Loads `rules.nft` and the elements of its sets. Both tables change in one transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place};
 
+use super::batch::Batch;
 use super::elements::{self, Element, Family, TABLE};
 use crate::Error;
 use crate::table::MARKER;
 
 const RULES: &str = include_str!("rules.nft");
 
+/// Elements that change together. No element is in two parts, and an unchanged part keeps its pointer.
+pub(super) type Part = Arc<BTreeSet<Element>>;
+
 /// What this process knows about the tables in the kernel.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    /// `None` if they are unknown, and empty if the tables do not exist.
-    loaded: Option<BTreeSet<Element>>,
+    /// `None` if they are unknown.
+    loaded: Option<Vec<Part>>,
     /// How nft listed the tables with these elements. A listing takes longer with every guest, so a start makes none.
     listing: Option<String>,
+    /// Whether [`Tables::take_unsaved`] has returned these elements.
+    is_saved: bool,
 }
 
 impl Tables {
-    /// Makes the sets contain exactly these elements; removes the tables if there are none.
-    pub(super) async fn update(&mut self, runner: &dyn CommandRunner, wanted: BTreeSet<Element>) -> Result<(), Error> {
-        if self.loaded.as_ref() == Some(&wanted) {
-            return Ok(());
-        }
-        self.listing = None;
+    /// Makes the sets contain exactly these elements. A table without elements is removed.
+    pub(super) async fn update(&mut self, runner: &dyn CommandRunner, wanted: Vec<Part>) -> Result<(), Error> {
         // Taken, so that a failure or a cancellation leaves the content unknown.
-        let mut is_updated = false;
-        if let Some(loaded) = self.loaded.take()
-            && !loaded.is_empty()
-            && !wanted.is_empty()
-        {
-            let mut script = elements::changes(&loaded, &wanted);
-            if !loaded.is_subset(&wanted) {
-                script += &marker();
-            }
-            // It fails if another program has removed a table or an element.
-            is_updated = load(runner, script).await.is_ok();
-        }
+        let is_updated = match self.loaded.take() {
+            Some(loaded) if families(&loaded) == families(&wanted) => self.change(runner, &loaded, &wanted).await,
+            Some(_) | None => false,
+        };
         if !is_updated {
+            self.note_change();
             load(runner, replacement(&wanted) + &marker()).await?;
         }
         self.loaded = Some(wanted);
         Ok(())
     }
 
-    /// The same, but also repairs what other programs have changed.
-    pub(super) async fn repair(&mut self, runner: &dyn CommandRunner, wanted: BTreeSet<Element>) -> Result<(), Error> {
-        if wanted.is_empty() {
-            return self.update(runner, wanted).await;
+    /// Returns whether it has succeeded. It fails if another program has removed a table or an element.
+    async fn change(&mut self, runner: &dyn CommandRunner, before: &[Part], after: &[Part]) -> bool {
+        let old = in_other_parts(before, after);
+        let new = in_other_parts(after, before);
+        let removed = &old - &new;
+        let added = &new - &old;
+        if removed.is_empty() && added.is_empty() {
+            return true;
         }
-        let is_intact = match &self.listing {
-            Some(listing) => *listing == list(runner).await?,
-            None => false,
-        };
-        if !is_intact {
-            self.loaded = None;
+        self.note_change();
+        if removed.is_empty()
+            && let Some(batch) = Batch::adding(&added)
+            && block_in_place(|| batch.commit()).is_ok()
+        {
+            return true;
         }
+        let mut script = elements::commands("delete", &removed) + &elements::commands("add", &added);
+        if !removed.is_empty() {
+            script += &marker();
+        }
+        load(runner, script).await.is_ok()
+    }
+
+    fn note_change(&mut self) {
+        self.listing = None;
+        self.is_saved = false;
+    }
+
+    /// Undoes what other programs have changed since the last update.
+    pub(super) async fn repair(&mut self, runner: &dyn CommandRunner) -> Result<(), Error> {
+        let Some(wanted) = self.loaded.clone().filter(|loaded| !loaded.is_empty()) else { return Ok(()) };
+        if let Some(listing) = &self.listing
+            && *listing == list(runner).await?
+        {
+            return Ok(());
+        }
+        self.loaded = None;
         self.update(runner, wanted).await?;
-        if self.listing.is_none() {
-            self.listing = Some(list(runner).await?);
-        }
+        self.listing = Some(list(runner).await?);
         Ok(())
     }
 
-    /// Returns the packets that each rule has denied since the last call.
-    pub(super) async fn take_counters(&self, runner: &dyn CommandRunner) -> BTreeMap<String, u64> {
-        let mut counters = BTreeMap::new();
-        if self.loaded.as_ref().is_none_or(BTreeSet::is_empty) {
-            return counters;
+    /// Returns the loaded elements, once after each change.
+    pub(super) fn take_unsaved(&mut self) -> Option<Vec<Part>> {
+        if self.is_saved {
+            return None;
         }
-        for family in Family::ALL {
-            let nft = Invocation::new("nft").args(["-j", "reset", "counters", "table", family.as_str(), TABLE]);
-            // Counters of a table that another program has removed are lost.
-            let Ok(output) = runner.run(nft).await else { continue };
-            let Ok(listing) = serde_json::from_str::<serde_json::Value>(&output.text()) else { continue };
-            for entry in listing["nftables"].as_array().into_iter().flatten() {
-                let counter = &entry["counter"];
-                if let Some(name) = counter["name"].as_str()
-                    && let Some(packets) = counter["packets"].as_u64()
-                {
-                    counters.insert(name.to_owned(), packets);
-                }
-            }
-        }
-        counters
+        self.is_saved = self.loaded.is_some();
+        self.loaded.clone()
+    }
+}
+
+/// Returns the elements of those `parts` that are not among the `others`.
+fn in_other_parts<'a>(parts: &'a [Part], others: &[Part]) -> BTreeSet<&'a Element> {
+    let others: HashSet<_> = others.iter().map(Arc::as_ptr).collect();
+    parts.iter().filter(|part| !others.contains(&Arc::as_ptr(part))).flat_map(|part| part.iter()).collect()
+}
+
+/// Returns the families that need a table. Every table costs time for each packet, so a host without confined
+/// interfaces has none in the bridge family.
+fn families(parts: &[Part]) -> &'static [Family] {
+    // The elements of that family are sorted first.
+    if parts.iter().any(|part| part.first().is_some_and(|element| element.family == Family::Bridge)) {
+        &Family::ALL
+    } else if parts.is_empty() {
+        &[]
+    } else {
+        &[Family::Inet]
     }
 }
 
 /// Returns a script that replaces the tables, whether they exist or not.
-fn replacement(wanted: &BTreeSet<Element>) -> String {
+pub(super) fn replacement(wanted: &[Part]) -> String {
     let removal = |family: Family| format!("table {0} {TABLE}\ndelete table {0} {TABLE}\n", family.as_str());
     let mut script = Family::ALL.map(removal).concat();
-    if !wanted.is_empty() {
-        script += RULES;
-        script += &elements::changes(&BTreeSet::new(), wanted);
+    let (bridge_rules, inet_rules) = RULES.split_at(RULES.find("table inet").expect("the rules have both tables"));
+    for family in families(wanted) {
+        script += match family {
+            Family::Bridge => bridge_rules,
+            Family::Inet => inet_rules,
+        };
     }
-    script
+    script + &elements::commands("add", &wanted.iter().flat_map(|part| part.iter()).collect())
+}
+
+/// Returns the packets that each rule has denied since the last call.
+pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String, u64> {
+    let mut counters = BTreeMap::new();
+    for family in Family::ALL {
+        let nft = Invocation::new("nft").args(["-j", "reset", "counters", "table", family.as_str(), TABLE]);
+        // The table need not exist.
+        let Ok(output) = runner.run(nft).await else { continue };
+        let Ok(listing) = serde_json::from_str::<serde_json::Value>(&output.text()) else { continue };
+        for entry in listing["nftables"].as_array().into_iter().flatten() {
+            let counter = &entry["counter"];
+            if let Some(name) = counter["name"].as_str()
+                && let Some(packets) = counter["packets"].as_u64()
+            {
+                counters.insert(name.to_owned(), packets);
+            }
+        }
+    }
+    counters
 }
 
 /// Returns the commands by which [`crate::TableChanges`] recognises a transaction as ours.
@@ -107,7 +154,7 @@ fn marker() -> String {
 
 async fn load(runner: &dyn CommandRunner, script: String) -> Result<(), Error> {
     let nft = Invocation::new("nft").args(["-f", "-"]).stdin(script);
-    runner.run(nft).await.map(drop).map_err(|source| Error::Confinement { source })
+    runner.run(nft).await.map(drop).map_err(|source| Error::Firewall { source })
 }
 
 /// Returns the tables that exist, without the values of their counters.
@@ -118,7 +165,7 @@ async fn list(runner: &dyn CommandRunner) -> Result<String, Error> {
         match runner.run(nft).await {
             Ok(output) => listing += &output.text(),
             Err(error @ ExecError::Failed { .. }) if error.stderr().contains("No such file or directory") => {}
-            Err(source) => return Err(Error::Confinement { source }),
+            Err(source) => return Err(Error::Firewall { source }),
         }
     }
     Ok(listing)

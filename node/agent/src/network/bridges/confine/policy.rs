@@ -1,18 +1,21 @@
-//! The confinement policy of this host: a pure function of the state and of the guests that matter here.
+//! The parts of the confinement policy of this host: pure functions of the state and of the guests that matter here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use basalt_model::keys::bridge;
 use basalt_model::network::balance::Transport;
 use basalt_model::network::{Network, router_mac};
 use basalt_model::restriction::confinement::{self, Confinement, Service};
-use basalt_model::{NetworkKey, NetworkName, NodeId, ProjectName, StateView};
+use basalt_model::{InstanceId, NetworkKey, NetworkName, NodeId, ProjectName, StateView};
 use basalt_net::confinement::{Bridge, Group, GroupId, Policy, Port, Sources};
 use basalt_net::{DnsName, HwAddr, IfName};
 
 use super::interfaces::{Guest, Interface, Ipv4, has_other_machines};
 use crate::network::bridges::defined_bridges;
+
+pub(super) type Guests = BTreeMap<ProjectName, BTreeMap<InstanceId, Guest>>;
 
 /// The IPv4 addresses that this member has reserved, by bridge.
 pub(super) type Reserved = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
@@ -27,40 +30,35 @@ pub(super) fn addresses(interface: &Interface, reserved: &Reserved) -> Vec<IpAdd
     ipv4.map(IpAddr::V4).into_iter().chain(interface.ipv6.iter().copied()).collect()
 }
 
-pub(super) fn build(view: &StateView, me: NodeId, guests: &[&Guest], reserved: &Reserved) -> Policy {
-    let mut policy = of_cluster(view, me);
-    let mut by_project: BTreeMap<&ProjectName, Vec<&Guest>> = BTreeMap::new();
-    for guest in guests {
-        by_project.entry(&guest.project).or_default().push(*guest);
-    }
-    for (project, own) in &by_project {
-        let here = own.iter().filter(|guest| guest.is_here);
-        let Some(confined) = confinement::of(view, project) else {
-            policy.released.extend(here.flat_map(|guest| &guest.interfaces).map(|interface| interface.port.clone()));
-            continue;
-        };
-        let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
-        for guest in here {
-            for interface in &guest.interfaces {
-                let group = groups.entry(&interface.bridge).or_default();
-                group.ports.push(port(interface, &confined, reserved));
-                group.clients.extend(interface.mac);
-                group.is_active |= !guest.is_down;
-            }
-        }
-        let mut reachable: Vec<&Guest> =
-            confined.projects.iter().filter_map(|project| by_project.get(project)).flatten().copied().collect();
-        // If names differ only in case, the oldest instance has the name.
-        reachable.sort_by_key(|guest| guest.created_at);
-        for (bridge, mut group) in groups {
-            let Ok(name) = IfName::new(bridge.as_str()) else { continue };
-            group.subnets.clone_from(&confined.subnets);
-            add_reachable(&mut group, view, bridge, &reachable, reserved);
-            policy.groups.insert(GroupId { bridge: name, project: project.to_string() }, group);
+/// Returns the groups of a project on this host; none if it is not confined.
+pub(super) fn groups(
+    view: &StateView,
+    project: &ProjectName,
+    guests: &Guests,
+    reserved: &Reserved,
+) -> Vec<(GroupId, Arc<Group>)> {
+    let Some(confined) = confinement::of(view, project) else { return Vec::new() };
+    let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
+    for guest in guests.get(project).into_iter().flat_map(BTreeMap::values).filter(|guest| guest.is_here) {
+        for interface in &guest.interfaces {
+            let group = groups.entry(&interface.bridge).or_default();
+            group.ports.push(port(interface, &confined, reserved));
+            group.clients.extend(interface.mac);
+            group.is_active |= !guest.is_down;
         }
     }
-    add_routers(&mut policy, view);
-    policy
+    let mut reachable: Vec<&Guest> =
+        confined.projects.iter().filter_map(|project| guests.get(project)).flat_map(BTreeMap::values).collect();
+    // If names differ only in case, the oldest instance has the name.
+    reachable.sort_by_key(|guest| guest.created_at);
+    let mut all = Vec::new();
+    for (bridge, mut group) in groups {
+        let Ok(name) = IfName::new(bridge.as_str()) else { continue };
+        group.subnets.clone_from(&confined.subnets);
+        add_reachable(&mut group, view, bridge, &reachable, reserved);
+        all.push((GroupId { bridge: name, project: project.to_string() }, Arc::new(group)));
+    }
+    all
 }
 
 fn port(interface: &Interface, confined: &Confinement, reserved: &Reserved) -> Port {
@@ -117,7 +115,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
             confinement::of(view, &network.project).is_some()
         };
         if is_used {
-            let group = policy.groups.entry(GroupId { bridge, project: String::new() }).or_default();
+            let group = Arc::make_mut(policy.groups.entry(GroupId { bridge, project: String::new() }).or_default());
             group.clients.insert(HwAddr(router_mac(view.cluster_id, network.number).0));
             group.is_active = true;
         }
@@ -125,7 +123,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
 }
 
 /// Returns the policy without any guest.
-fn of_cluster(view: &StateView, me: NodeId) -> Policy {
+pub(super) fn without_guests(view: &StateView, me: NodeId) -> Policy {
     let mut services = confinement::services(view);
     let routers = confinement::router_listeners(view);
     services.retain(|service| !routers.contains(&service.address));
@@ -136,14 +134,16 @@ fn of_cluster(view: &StateView, me: NodeId) -> Policy {
     let web = view.members.get(&me).and_then(confinement::web_address);
     let bridges = defined_bridges(view)
         .filter_map(|network| Some((IfName::new(network.name.as_str()).ok()?, of_bridge(network))));
-    Policy {
+    let mut policy = Policy {
         bridges: bridges.collect(),
         protected: confinement::protected_subnets(view),
         cluster_endpoints: confinement::cluster_endpoints(view),
         services,
         web_port: web.filter(|address| address.ip().is_unspecified()).map(|address| address.port()),
         ..Policy::default()
-    }
+    };
+    add_routers(&mut policy, view);
+    policy
 }
 
 fn of_bridge(network: &Network) -> Bridge {

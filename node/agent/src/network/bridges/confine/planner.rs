@@ -1,0 +1,188 @@
+//! Keeps the confinement policy of this host current. The work follows the size of a change, not that of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use basalt_model::instance::Instance;
+use basalt_model::restriction::confinement;
+use basalt_model::{InstanceId, NetworkName, NodeId, ProjectName, StateView, Table};
+use basalt_net::HwAddr;
+use basalt_net::confinement::Policy;
+
+use super::interfaces::{self, Guest};
+use super::policy::{self, Guests, Reserved};
+
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    /// The state that was read last.
+    view: Option<StateView>,
+    /// The guests here, and all guests of the projects in `observers`.
+    guests: Guests,
+    /// Where each guest is in `guests`.
+    projects: BTreeMap<InstanceId, ProjectName>,
+    /// For a project, the confined projects here that may reach it.
+    observers: BTreeMap<ProjectName, BTreeSet<ProjectName>>,
+    /// The projects whose guests have changed since the policy was made.
+    changed_projects: BTreeSet<ProjectName>,
+    reserved: Reserved,
+    policy: Policy,
+}
+
+impl Planner {
+    /// Reads what has changed in the state. Returns whether that may change the policy.
+    pub(super) fn read(&mut self, view: &StateView, me: NodeId) -> bool {
+        let before = self.view.replace(view.clone());
+        let mut has_changed = true;
+        if let Some(before) = &before
+            && let Some(changed) = changed_instances(before, view)
+        {
+            for id in changed {
+                self.set(view, id, view.instances.get(&id).and_then(|instance| self.relevant(view, instance, me)));
+            }
+            if before.members == view.members && before.config == view.config {
+                has_changed = !self.changed_projects.is_empty();
+            } else {
+                let Policy { groups, released, .. } = std::mem::take(&mut self.policy);
+                self.policy = Policy { groups, released, ..policy::without_guests(view, me) };
+            }
+        } else {
+            let reserved = std::mem::take(&mut self.reserved);
+            *self = Planner { view: Some(view.clone()), reserved, ..Planner::default() };
+            self.policy = policy::without_guests(view, me);
+            for instance in view.concerning(me) {
+                self.set(view, instance.id, self.relevant(view, instance, me));
+            }
+        }
+        self.observe_reachable(view, me);
+        has_changed
+    }
+
+    /// Has a guest that is moving here count as it will be after the move, until its instance changes again. Returns
+    /// whether that is a change.
+    pub(super) fn anticipate(&mut self, view: &StateView, me: NodeId, id: InstanceId, guest: Guest) -> bool {
+        self.set(view, id, Some(guest));
+        self.observe_reachable(view, me);
+        !self.changed_projects.is_empty()
+    }
+
+    pub(super) fn guest(&self, id: InstanceId) -> Option<&Guest> {
+        self.guests.get(self.projects.get(&id)?)?.get(&id)
+    }
+
+    pub(super) fn guests(&self) -> impl Iterator<Item = &Guest> {
+        self.guests.values().flat_map(BTreeMap::values)
+    }
+
+    pub(super) fn reserved(&self) -> &Reserved {
+        &self.reserved
+    }
+
+    /// Replaces the addresses that this member has reserved on a bridge.
+    pub(super) fn set_reserved(&mut self, bridge: &NetworkName, addresses: BTreeMap<HwAddr, Ipv4Addr>) {
+        let before = self.reserved.remove(bridge).unwrap_or_default();
+        for guest in self.guests.values().flat_map(BTreeMap::values) {
+            let mut macs = guest.interfaces.iter().filter_map(|interface| interface.mac);
+            if macs.any(|mac| before.get(&mac) != addresses.get(&mac)) {
+                self.changed_projects.insert(guest.project.clone());
+            }
+        }
+        self.reserved.insert(bridge.clone(), addresses);
+    }
+
+    /// Returns the policy for the state that was read last.
+    pub(super) fn policy(&mut self) -> &Policy {
+        let changed = std::mem::take(&mut self.changed_projects);
+        if let Some(view) = &self.view
+            && !changed.is_empty()
+        {
+            let observers = changed.iter().filter_map(|project| self.observers.get(project)).flatten();
+            let outdated: BTreeMap<&str, &ProjectName> = observers.map(|project| (project.as_str(), project)).collect();
+            self.policy.groups.retain(|id, _| !outdated.contains_key(id.project.as_str()));
+            for project in outdated.into_values() {
+                self.policy.groups.extend(policy::groups(view, project, &self.guests, &self.reserved));
+            }
+        }
+        &self.policy
+    }
+
+    fn relevant(&self, view: &StateView, instance: &Instance, me: NodeId) -> Option<Guest> {
+        let is_relevant = instance.placement.concerns(me) || self.observers.contains_key(&instance.project);
+        is_relevant.then(|| interfaces::guest(view, instance, me))
+    }
+
+    fn set(&mut self, view: &StateView, id: InstanceId, guest: Option<Guest>) {
+        if self.guest(id) == guest.as_ref() {
+            return;
+        }
+        if let Some(project) = self.projects.remove(&id)
+            && let Some(old) = self.guests.get_mut(&project).and_then(|guests| guests.remove(&id))
+        {
+            for interface in &old.interfaces {
+                self.policy.released.remove(&interface.port);
+            }
+            self.changed_projects.insert(project);
+        }
+        let Some(guest) = guest else { return };
+        if guest.is_here && confinement::of(view, &guest.project).is_none() {
+            self.policy.released.extend(guest.interfaces.iter().map(|interface| interface.port.clone()));
+        }
+        self.changed_projects.insert(guest.project.clone());
+        self.projects.insert(id, guest.project.clone());
+        self.guests.entry(guest.project.clone()).or_default().insert(id, guest);
+    }
+
+    /// Reads the guests on other members that the first guest of a confined project here may reach.
+    fn observe_reachable(&mut self, view: &StateView, me: NodeId) {
+        let mut unread = BTreeSet::new();
+        for project in &self.changed_projects {
+            let Some(confined) = confinement::of(view, project) else { continue };
+            if !self.guests.get(project).is_some_and(|guests| guests.values().any(|guest| guest.is_here)) {
+                continue;
+            }
+            for reachable in confined.projects {
+                if !self.observers.contains_key(&reachable) {
+                    unread.insert(reachable.clone());
+                }
+                self.observers.entry(reachable).or_default().insert(project.clone());
+            }
+        }
+        if unread.is_empty() {
+            return;
+        }
+        for instance in view.instances.values() {
+            if unread.contains(&instance.project) && !self.projects.contains_key(&instance.id) {
+                self.set(view, instance.id, self.relevant(view, instance, me));
+            }
+        }
+    }
+}
+
+/// Returns the instances whose interfaces may differ between two states; `None` if any may. A table that was not changed
+/// is compared by its pointer.
+fn changed_instances(before: &StateView, now: &StateView) -> Option<BTreeSet<InstanceId>> {
+    let is_comparable = before.feature_level == now.feature_level
+        && before.networks == now.networks
+        && before.projects == now.projects
+        && before.profiles == now.profiles;
+    if !is_comparable {
+        return None;
+    }
+    let mut changed = now.instances.changed_since(&before.instances)?;
+    if before.addresses != now.addresses {
+        let added = differing_keys(&now.addresses, &before.addresses);
+        let removed = differing_keys(&before.addresses, &now.addresses);
+        changed.extend(added.chain(removed).map(|(id, _)| *id));
+    }
+    Some(changed)
+}
+
+/// Returns the keys of `table` that `other` does not have with the same value.
+fn differing_keys<'a, K: Ord + Clone, V: Clone + PartialEq>(
+    table: &'a Table<K, V>,
+    other: &'a Table<K, V>,
+) -> impl Iterator<Item = &'a K> {
+    table.iter().filter(move |(key, value)| other.get(*key) != Some(*value)).map(|(key, _)| key)
+}
+
+#[cfg(test)]
+mod tests;

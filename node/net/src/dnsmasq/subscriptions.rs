@@ -1,0 +1,27 @@
+//! dnsmasq subscribes to all changes of addresses and routes, even if it serves only DNS on fixed addresses, and has no
+//! option against that. The interface of each starting guest causes such changes, which would wake the name servers of all
+//! projects.
+
+use std::io;
+use std::os::fd::AsRawFd;
+
+use basalt_runtime::fs;
+use nix::sys::socket::{NetlinkAddr, bind, getsockname};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+
+/// Removes the netlink sockets of a process from their multicast groups. They still get the answers to their requests.
+pub(super) fn cancel(pid: i32) -> io::Result<()> {
+    let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty())?;
+    for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
+        let Some(number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let descriptor = match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
+            // It was closed meanwhile.
+            Err(rustix::io::Errno::BADF) => continue,
+            other => other?,
+        };
+        if let Ok(address) = getsockname::<NetlinkAddr>(descriptor.as_raw_fd()) {
+            bind(descriptor.as_raw_fd(), &NetlinkAddr::new(address.pid(), 0))?;
+        }
+    }
+    Ok(())
+}

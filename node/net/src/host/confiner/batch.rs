@@ -1,0 +1,128 @@
+//! Adds elements to sets with one netlink transaction (`linux/netfilter/nf_tables.h`). Running nft for that would add a
+//! fifth to the time of a container's start.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsRawFd;
+
+use nix::libc;
+use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType};
+
+use super::elements::{Element, Family, Field, TABLE};
+use crate::table_changes::{HEAD, NEW_ELEMENT};
+
+const LIST_TABLE: u16 = 1;
+const LIST_SET: u16 = 2;
+const LIST_ELEMENTS: u16 = 3;
+const LIST_ENTRY: u16 = 1;
+const ELEMENT_KEY: u16 = 1;
+const ELEMENT_DATA: u16 = 2;
+const DATA_VALUE: u16 = 1;
+/// Marks an attribute that contains attributes.
+const NESTED: u16 = 0x8000;
+/// Of attributes, and of the fields of a concatenation.
+const ALIGNMENT: usize = 4;
+
+/// The messages of one transaction.
+#[derive(Debug)]
+pub(super) struct Batch(Vec<u8>);
+
+impl Batch {
+    /// `None` if only nft can translate one of the elements.
+    pub(super) fn adding(elements: &BTreeSet<&Element>) -> Option<Self> {
+        let mut batch = Batch(Vec::new());
+        batch.push_boundary(libc::NFNL_MSG_BATCH_BEGIN);
+        for (position, element) in elements.iter().enumerate() {
+            let family = match element.family {
+                Family::Bridge => libc::NFPROTO_BRIDGE,
+                Family::Inet => libc::NFPROTO_INET,
+            };
+            // Errors are reported in any case, and before this acknowledgement.
+            let acknowledge = if position + 1 == elements.len() { libc::NLM_F_ACK } else { 0 };
+            let mut payload = vec![family as u8, 0, 0, 0];
+            payload.extend(attributes(element)?);
+            batch.push(NEW_ELEMENT, libc::NLM_F_CREATE | acknowledge, &payload);
+        }
+        batch.push_boundary(libc::NFNL_MSG_BATCH_END);
+        Some(batch)
+    }
+
+    /// Adds all elements or none. It blocks while the kernel works on another transaction.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        let protocol = SockProtocol::NetlinkNetFilter;
+        let kernel = socket::socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+        socket::send(kernel.as_raw_fd(), &self.0, MsgFlags::empty())?;
+        // The kernel has answered when `send` returns. A `struct nlmsgerr` begins with the negated error number.
+        let mut answer = [0; HEAD + 4];
+        socket::recv(kernel.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
+        let [.., a, b, c, d] = answer;
+        match i32::from_ne_bytes([a, b, c, d]) {
+            0 => Ok(()),
+            negated => Err(io::Error::from_raw_os_error(-negated)),
+        }
+    }
+
+    fn push_boundary(&mut self, kind: libc::c_int) {
+        self.push(kind as u16, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]);
+    }
+
+    /// `payload` begins with a `struct nfgenmsg`.
+    fn push(&mut self, kind: u16, flags: libc::c_int, payload: &[u8]) {
+        self.0.extend(((HEAD + payload.len()) as u32).to_ne_bytes());
+        self.0.extend(kind.to_ne_bytes());
+        self.0.extend(((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
+        // The sequence number and the sender.
+        self.0.extend([0; 8]);
+        self.0.extend(payload);
+    }
+}
+
+fn attributes(element: &Element) -> Option<Vec<u8>> {
+    let mut entry = attribute(NESTED | ELEMENT_KEY, &attribute(DATA_VALUE, &key(&element.key)?));
+    if let Some(value) = &element.value {
+        entry.extend(attribute(NESTED | ELEMENT_DATA, &attribute(DATA_VALUE, &bytes(value)?)));
+    }
+    let table = attribute(LIST_TABLE, format!("{TABLE}\0").as_bytes());
+    let set = attribute(LIST_SET, format!("{}\0", element.set).as_bytes());
+    let list = attribute(NESTED | LIST_ELEMENTS, &attribute(NESTED | LIST_ENTRY, &entry));
+    Some([table, set, list].concat())
+}
+
+fn attribute(kind: u16, content: &[u8]) -> Vec<u8> {
+    let length = (ALIGNMENT + content.len()) as u16;
+    aligned([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), content].concat())
+}
+
+fn key(fields: &[Field]) -> Option<Vec<u8>> {
+    if let [only] = fields {
+        return bytes(only);
+    }
+    let mut key = Vec::new();
+    for field in fields {
+        key.extend(aligned(bytes(field)?));
+    }
+    Some(key)
+}
+
+fn bytes(field: &Field) -> Option<Vec<u8>> {
+    match field {
+        Field::Interface(name) => {
+            let mut bytes = name.as_str().as_bytes().to_vec();
+            bytes.resize(libc::IFNAMSIZ, 0);
+            Some(bytes)
+        }
+        Field::Mac(mac) => Some(mac.0.to_vec()),
+        Field::Address(IpAddr::V4(address)) => Some(address.octets().to_vec()),
+        Field::Address(IpAddr::V6(address)) => Some(address.octets().to_vec()),
+        Field::Mark(mark) => Some(mark.to_ne_bytes().to_vec()),
+        Field::Port(port) => Some(port.to_be_bytes().to_vec()),
+        Field::Raw(bytes) => Some(bytes.clone()),
+        Field::Text(_) => None,
+    }
+}
+
+fn aligned(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
+    bytes
+}

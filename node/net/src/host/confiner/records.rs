@@ -1,0 +1,91 @@
+//! One file for each confined interface, so that the next agent can keep its rules even if the cluster no longer knows it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::confinement::{Port, Sources};
+use crate::state::State;
+use crate::{Error, HwAddr, IfName};
+
+const ENCLOSED: &str = "enclosed";
+const FILTERED: &str = "filtered";
+
+/// What the rules of an interface follow from, apart from its group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) port: Port,
+    /// Whether its bridge has only the cluster's own guests.
+    pub(super) is_enclosed: bool,
+}
+
+impl Record {
+    fn text(&self) -> String {
+        let mut lines = Vec::new();
+        if self.is_enclosed {
+            lines.push(ENCLOSED.to_owned());
+        }
+        if let Some(sources) = &self.port.sources {
+            lines.push(FILTERED.to_owned());
+            lines.extend(sources.mac.iter().map(HwAddr::to_string));
+            lines.extend(sources.addresses.iter().map(IpAddr::to_string));
+            lines.extend(sources.routes.iter().map(IpNet::to_string));
+        }
+        lines.join("\n")
+    }
+
+    fn parse(name: IfName, text: &str) -> Self {
+        let has = |word: &str| text.lines().any(|line| line == word);
+        let sources = has(FILTERED).then(|| Sources {
+            mac: text.lines().find_map(|line| line.parse().ok()),
+            addresses: text.lines().filter_map(|line| line.parse().ok()).collect(),
+            routes: text.lines().filter_map(|line| line.parse().ok()).collect(),
+        });
+        Record { port: Port { name, sources }, is_enclosed: has(ENCLOSED) }
+    }
+}
+
+pub(super) fn read(state: &State) -> Result<BTreeMap<IfName, Record>, Error> {
+    let mut records = BTreeMap::new();
+    for file in state.files()? {
+        if let Ok(name) = IfName::new(file.as_str())
+            && let Some(text) = state.read(&file)?
+        {
+            records.insert(name.clone(), Record::parse(name, &text));
+        }
+    }
+    Ok(records)
+}
+
+/// Writes these records, and removes those that are `None`.
+pub(super) fn write(state: &State, changes: &BTreeMap<IfName, Option<Record>>) -> Result<(), Error> {
+    state.create()?;
+    for (name, record) in changes {
+        match record {
+            Some(record) => state.write(name.as_str(), &record.text())?,
+            None => state.forget(name.as_str())?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_read_as_they_were_written() {
+        let name = IfName::new("bst1").unwrap();
+        let full = Sources {
+            mac: Some(HwAddr([0, 0x16, 0x3e, 1, 2, 3])),
+            addresses: vec!["10.0.0.2".parse().unwrap(), "fd42::2".parse().unwrap()],
+            routes: vec!["192.0.2.0/24".parse().unwrap(), "2001:db8::/64".parse().unwrap()],
+        };
+        let empty = Sources { mac: None, addresses: Vec::new(), routes: Vec::new() };
+        for (sources, is_enclosed) in [(Some(full), true), (Some(empty), false), (None, true)] {
+            let record = Record { port: Port { name: name.clone(), sources }, is_enclosed };
+            assert_eq!(Record::parse(name.clone(), &record.text()), record);
+        }
+    }
+}
