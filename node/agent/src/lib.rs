@@ -115,6 +115,9 @@ pub struct Agent {
     /// Limits how many root volumes are made at once. Separate from `working`, because a slow image must not keep other
     /// instances from stopping.
     making: Semaphore,
+    /// Limits how many running guests get a new configuration at once. A change of their profile must not keep other
+    /// instances from starting.
+    reconfiguring: Semaphore,
     background: background::BackgroundTasks,
     meter: network::traffic::Meter,
 }
@@ -137,6 +140,7 @@ impl Agent {
             ends: broadcast::Sender::new(1024),
             working: Semaphore::new(at_once),
             making: Semaphore::new(at_once),
+            reconfiguring: Semaphore::new(at_once),
             background: background::BackgroundTasks::new(),
         });
         let freezer: Arc<dyn basalt_transfer::volume::Freezer> = agent.clone();
@@ -165,6 +169,7 @@ impl Agent {
         if self.ctx.host_network {
             let watching = background::watch_firewall(Arc::clone(&self));
             self.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watching);
+            self.ctx.supervisor.spawn("host addresses", OnExit::Log, background::watch_addresses(Arc::clone(&self)));
         }
         basalt_migration::pause::thaw_containers(&self.migration).await;
         let Some(mut view) = self.catch_up().await else { return };

@@ -188,6 +188,7 @@ fn semaphore<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> 
         // A sender outside takes any time, and must not keep others waiting.
         true if root.is_some_and(Volume::awaits_content) => None,
         true => Some(&agent.making),
+        false if steps.contains(&Step::Host(HostStep::Prepare)) => Some(&agent.reconfiguring),
         false => Some(&agent.working),
     }
 }
@@ -247,7 +248,7 @@ async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, gu
     {
         tracing::warn!(instance = %instance.id, why, "the guest cannot use its networks as configured");
     }
-    let held = ctx.networks.hold(view, instance).await;
+    let held = ctx.networks.hold(ctx, view, instance).await;
     if let Err(why) = held.and(ctx.networks.guard(ctx, view, instance).await) {
         tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");
     }

@@ -13,7 +13,8 @@ use basalt_net::{AclPolicy, AclRule, Forward, NicAcl, Verdict};
 use super::filter::Interface;
 
 /// The policy of the interfaces that have these ACLs and defaults of their own.
-struct Resolved {
+#[derive(Debug)]
+pub(super) struct Resolved {
     acls: Vec<AclName>,
     defaults: Defaults,
     policy: Option<Arc<AclPolicy>>,
@@ -29,6 +30,15 @@ pub(super) struct Policies<'a> {
 impl<'a> Policies<'a> {
     pub(super) fn new(state: &'a ClusterState, network: &'a Network) -> Self {
         Policies { state, network, resolved: Vec::new() }
+    }
+
+    /// Continues with what an earlier value has resolved for the same network, ACLs and address sets.
+    pub(super) fn reusing(self, resolved: Vec<Resolved>) -> Self {
+        Policies { resolved, ..self }
+    }
+
+    pub(super) fn into_resolved(self) -> Vec<Resolved> {
+        self.resolved
     }
 
     /// Returns the policy of the network; `None` if it has no ACLs.

@@ -307,7 +307,7 @@ fn matches(terms: &Terms) -> Vec<String> {
             if ranges.is_empty() {
                 return None;
             }
-            text.push_str(&format!("{word} {side} {{ {} }} ", ranges.join(", ")));
+            text.push_str(&format!("{word} {side} {} ", any_of(&ranges)));
         }
         Some(text + &protocol)
     };
@@ -323,7 +323,7 @@ fn protocol(protocol: &Protocol) -> String {
     let ports = |word: &str, from: &[(u16, u16)], to: &[(u16, u16)]| {
         let side = |side: &str, ports: &[(u16, u16)]| match joined(ports.to_vec(), |port| port.checked_add(1)) {
             none if none.is_empty() => String::new(),
-            all => format!("{word} {side} {{ {} }} ", all.join(", ")),
+            all => format!("{word} {side} {} ", any_of(&all)),
         };
         match side("sport", from) + &side("dport", to) {
             none if none.is_empty() => format!("meta l4proto {word} "),
@@ -336,6 +336,14 @@ fn protocol(protocol: &Protocol) -> String {
         Protocol::Icmp6(kind, code) => icmp("ipv6-icmp", "icmpv6", *kind, *code),
         Protocol::Tcp(from, to) => ports("tcp", from, to),
         Protocol::Udp(from, to) => ports("udp", from, to),
+    }
+}
+
+/// A single value needs no set, which takes time to load, to list and to look up.
+fn any_of(values: &[String]) -> String {
+    match values {
+        [only] => only.clone(),
+        several => set(several),
     }
 }
 

@@ -13,7 +13,7 @@ use basalt_runtime::chain;
 
 use super::{Networks, defined_bridges};
 use crate::Context;
-use crate::network::acl::Policies;
+use crate::network::acl::{Policies, Resolved};
 use crate::network::filter::{self, Interface};
 
 #[derive(Debug, Default)]
@@ -21,11 +21,46 @@ pub(super) struct Acls {
     /// Locked from reading the state until the host matches it, so that the latest rules win.
     loading: tokio::sync::Mutex<()>,
     applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
+    cache: Mutex<Cache>,
+}
+
+/// The policies that were resolved since the last load. Each guest checks its policy several times, and parsing a
+/// thousand rules takes a millisecond.
+#[derive(Debug, Default)]
+struct Cache {
+    view: StateView,
+    resolved: BTreeMap<NetworkName, Vec<Resolved>>,
 }
 
 impl Acls {
     pub(super) fn applied(&self) -> MutexGuard<'_, BTreeMap<NetworkName, Arc<BridgeAcls>>> {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with_policies<T>(&self, view: &StateView, network: &Network, work: impl FnOnce(&mut Policies<'_>) -> T) -> T {
+        let mut cache = self.cache();
+        let before = std::mem::replace(&mut cache.view, view.clone());
+        if before.acls != view.acls || before.address_sets != view.address_sets || before.networks != view.networks {
+            cache.resolved.clear();
+        }
+        let mut policies =
+            Policies::new(view, network).reusing(cache.resolved.remove(&network.name).unwrap_or_default());
+        let result = work(&mut policies);
+        cache.resolved.insert(network.name.clone(), policies.into_resolved());
+        result
+    }
+
+    fn wanted(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> Result<BridgeAcls, String> {
+        let bridge = IfName::new(network.name.as_str()).map_err(|error| chain(&error))?;
+        Ok(self.with_policies(view, network, |policies| BridgeAcls {
+            bridge,
+            network: policies.of_network(),
+            interfaces: policies.of_interfaces(interfaces),
+        }))
     }
 
     fn are_applied(&self, network: &Network, wanted: &BridgeAcls) -> bool {
@@ -34,7 +69,7 @@ impl Acls {
 
     /// Whether these interfaces have the rules on a network that they should have.
     fn cover(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
-        let wanted = Policies::new(view, network).of_interfaces(interfaces);
+        let wanted = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
         let Some(applied) = self.applied().get(&network.name).cloned() else { return wanted.is_empty() };
         applied.interfaces.iter().filter(|nic| interfaces.iter().any(|own| own.port == nic.port)).eq(&wanted)
     }
@@ -43,12 +78,6 @@ impl Acls {
 /// Returns the interfaces of the instances on this member, and of those that are moving here.
 pub(super) fn interfaces_here(view: &StateView, me: NodeId) -> Vec<Interface<'_>> {
     view.concerning(me).flat_map(|instance| filter::interfaces(view, instance)).collect()
-}
-
-fn wanted(view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> Result<BridgeAcls, String> {
-    let bridge = IfName::new(network.name.as_str()).map_err(|error| chain(&error))?;
-    let mut policies = Policies::new(view, network);
-    Ok(BridgeAcls { bridge, network: policies.of_network(), interfaces: policies.of_interfaces(interfaces) })
 }
 
 impl Networks {
@@ -81,9 +110,15 @@ impl Networks {
     /// Loads the ACLs that differ from those applied last.
     pub(super) async fn follow_acls(&self, ctx: &Context, view: &StateView, interfaces: &[Interface<'_>]) {
         for network in defined_bridges(view) {
-            if wanted(view, network, interfaces).is_ok_and(|wanted| !self.acls.are_applied(network, &wanted)) {
+            let Ok(wanted) = self.acls.wanted(view, network, interfaces) else { continue };
+            if self.acls.are_applied(network, &wanted) {
+                continue;
+            }
+            let _one = self.acls.loading.lock().await;
+            // A guest or a pass may have loaded them meanwhile.
+            if !self.acls.are_applied(network, &wanted) {
                 // A failure is logged, and the next pass tries again.
-                let _ = self.ensure_acls(ctx, network).await;
+                let _ = self.load_acls(ctx, network).await;
             }
         }
     }
@@ -91,7 +126,8 @@ impl Networks {
     async fn load_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
-        let wanted = wanted(&view, network, &interfaces_here(&view, ctx.me))?;
+        self.acls.cache().resolved.remove(&network.name);
+        let wanted = self.acls.wanted(&view, network, &interfaces_here(&view, ctx.me))?;
         if let Err(error) = self.host.ensure_acls(&wanted).await {
             let why = chain(&error);
             tracing::warn!(network = %network.name, why, "cannot apply the ACLs of the network; trying again");

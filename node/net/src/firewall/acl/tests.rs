@@ -31,15 +31,15 @@ fn each_match_has_one_address_family() {
             Protocol::Udp(vec![(53, 53)], vec![(1, 9), (5, 20), (21, 22), (80, 80)])
         ),
         [
-            "ip saddr { 10.0.0.0-10.255.255.255 } udp sport { 53 } udp dport { 1-22, 80 } ",
-            "ip6 saddr { fd42::1 } udp sport { 53 } udp dport { 1-22, 80 } ",
+            "ip saddr 10.0.0.0-10.255.255.255 udp sport 53 udp dport { 1-22, 80 } ",
+            "ip6 saddr fd42::1 udp sport 53 udp dport { 1-22, 80 } ",
         ]
     );
     assert_eq!(
         of(&["10.0.0.0/8", "fd42::/64"], &["10.1.0.5..10.1.0.9", "10.1.0.8/32", "10.1.0.12/32"], Protocol::Any),
-        ["ip saddr { 10.0.0.0-10.255.255.255 } ip daddr { 10.1.0.5-10.1.0.9, 10.1.0.12 } "]
+        ["ip saddr 10.0.0.0-10.255.255.255 ip daddr { 10.1.0.5-10.1.0.9, 10.1.0.12 } "]
     );
-    assert_eq!(of(&["0.0.0.0/0", "10.0.0.1/32"], &[], Protocol::Any), ["ip saddr { 0.0.0.0-255.255.255.255 } "]);
+    assert_eq!(of(&["0.0.0.0/0", "10.0.0.1/32"], &[], Protocol::Any), ["ip saddr 0.0.0.0-255.255.255.255 "]);
     assert_eq!(of(&["10.0.0.0/8"], &[], Protocol::Icmp6(None, None)), Vec::<String>::new());
     let lists = Terms { sources: vec![Subject::Internal], destinations: vec![], protocol: Protocol::Any };
     assert_eq!(matches(&lists), Vec::<String>::new(), "subjects other than addresses match nothing");
@@ -66,17 +66,17 @@ fn deny_rules_come_before_allow_rules() {
     assert_eq!(
         rules(&policy, Direction::Ingress, &policy.ingress)[2..],
         [
-            "tcp dport { 4 } drop",
-            "tcp dport { 3 } goto refuse",
-            "tcp dport { 1 } ct mark set ct mark or 0x04000000 accept",
-            "tcp dport { 2 } accept",
+            "tcp dport 4 drop",
+            "tcp dport 3 goto refuse",
+            "tcp dport 1 ct mark set ct mark or 0x04000000 accept",
+            "tcp dport 2 accept",
             "limit rate 10/second burst 50 packets log prefix \"webin: \" level info",
             "drop",
         ]
     );
     assert_eq!(
         rules(&policy, Direction::Egress, &policy.egress)[2..],
-        ["tcp dport { 5 } drop", "ct mark set ct mark or 0x04000000 accept"]
+        ["tcp dport 5 drop", "ct mark set ct mark or 0x04000000 accept"]
     );
 }
 
@@ -100,7 +100,7 @@ fn interfaces_with_the_same_policy_share_its_chains() {
         });
     }
     let text = chains(&acls).concat().concat();
-    assert_eq!(text.matches("tcp dport { 77 }").count(), 2);
+    assert_eq!(text.matches("tcp dport 77").count(), 2);
     for entry in ["10.0.0.49 : goto ingress_0", "10.0.0.50 : goto ingress_1", "02:00:00:00:00:32 : goto egress_1"] {
         assert!(text.contains(entry), "{entry} in {text}");
     }
