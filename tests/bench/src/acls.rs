@@ -1,12 +1,13 @@
 //! A large ACL on many interfaces: how long a change takes, and how long another guest takes to start meanwhile.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use basalt_tests::migration;
-use basalt_tests::testbed::{Options, Testbed};
+use basalt_tests::testbed::{Node, Options, Testbed};
 use serde_json::{Value, json};
 
+use super::daemons::Daemons;
 use super::{Report, Sample, Target, repeats};
 
 const ROUNDS: usize = repeats(5);
@@ -28,31 +29,64 @@ pub fn measure(report: &mut Report) -> Result<()> {
     }
     api.create("other", "busybox", None, &Value::Null)?;
 
-    let mut attachments = Sample::default();
+    let agent = Daemons::of([node]);
+    let mut quiet_starts = Sample::default();
+    let mut attachments = Changes::default();
     for _ in 0..ROUNDS {
         api.run("PUT", "/1.0/profiles/filtered", &profile(""))?;
-        let begun = Instant::now();
-        api.run("PUT", "/1.0/profiles/filtered", &profile("large"))?;
-        attachments.push_time(begun.elapsed());
+        agent.wait_until_idle()?;
+        quiet_starts.push_time(start_other(node)?);
+        attachments.measure(node, "/1.0/profiles/filtered", &profile("large"))?;
     }
-    let mut changes = Sample::default();
-    let mut starts = Sample::default();
+    attachments.report(report, "adding an ACL of 1,000 rules to 50 interfaces");
+    let mut edits = Changes::default();
     for round in 1..=ROUNDS {
-        let changed = acl(round);
-        let begun = Instant::now();
-        let (change, start) = std::thread::scope(|scope| {
-            let start = scope.spawn(|| node.api().act("other", "start", false).map(|_| begun.elapsed()));
-            let change = api.run("PUT", "/1.0/network-acls/large", &changed).map(|_| begun.elapsed());
-            (change, start.join().expect("a request does not panic"))
-        });
-        changes.push_time(change?);
-        starts.push_time(start?);
-        api.act("other", "stop", true)?;
+        agent.wait_until_idle()?;
+        edits.measure(node, "/1.0/network-acls/large", &acl(round))?;
     }
-    report.check("adding an ACL of 1,000 rules to 50 interfaces", &attachments, "ms", Target::AtMost(1000.0));
-    report.check("changing that ACL", &changes, "ms", Target::AtMost(1000.0));
-    report.check("start of another container during the change", &starts, "ms", Target::AtMost(250.0));
+    edits.report(report, "changing that ACL");
+    report.note("start of that container without a change", &quiet_starts, "ms");
     Ok(())
+}
+
+#[derive(Default)]
+struct Changes {
+    durations: Sample,
+    /// For each change.
+    slowest_starts: Sample,
+}
+
+impl Changes {
+    /// Makes one change. Another container starts again and again until it is done, so that every phase of it is covered.
+    fn measure(&mut self, node: &Node, path: &str, body: &Value) -> Result<()> {
+        std::thread::scope(|scope| {
+            let change = scope.spawn(|| {
+                let begun = Instant::now();
+                node.api().run("PUT", path, body).map(|_| begun.elapsed())
+            });
+            let mut slowest = start_other(node)?;
+            while !change.is_finished() {
+                slowest = slowest.max(start_other(node)?);
+            }
+            self.slowest_starts.push_time(slowest);
+            self.durations.push_time(change.join().expect("a request does not panic")?);
+            Ok(())
+        })
+    }
+
+    fn report(&self, report: &mut Report, figure: &str) {
+        report.check(figure, &self.durations, "ms", Target::AtMost(1000.0));
+        report.check("slowest start of another container meanwhile", &self.slowest_starts, "ms", Target::AtMost(250.0));
+    }
+}
+
+/// Starts the container without ACLs, and stops it again. Returns how long the start took.
+fn start_other(node: &Node) -> Result<Duration> {
+    let begun = Instant::now();
+    node.api().act("other", "start", false)?;
+    let elapsed = begun.elapsed();
+    node.api().act("other", "stop", true)?;
+    Ok(elapsed)
 }
 
 /// Returns an ACL whose rules all differ from those of other rounds.

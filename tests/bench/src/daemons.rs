@@ -9,11 +9,13 @@ use serde_json::Value;
 
 use super::Sample;
 use basalt_tests::api::Api;
-use basalt_tests::host;
 use basalt_tests::testbed::Node;
+use basalt_tests::{host, wait};
 
 /// How long after it has joined a cluster an agent counts as idle.
 pub(super) const UNTIL_IDLE: Duration = Duration::from_secs(5);
+/// The shortest time in which [`Daemons::wait_until_idle`] judges them.
+const IDLE_WINDOW: Duration = Duration::from_millis(10);
 
 /// The daemons of one side, by their process ids.
 #[derive(Debug)]
@@ -45,6 +47,23 @@ impl Daemons {
     pub(super) fn cpu(&self) -> Result<Duration> {
         let of = |pid: &i32| clock_getcpuclockid(Pid::from_raw(*pid))?.now().map(Duration::from);
         self.0.iter().map(of).sum::<nix::Result<_>>().context("processor time of a daemon")
+    }
+
+    /// Waits until they use less than a tenth of a core, as after the background work that a change causes.
+    pub(super) fn wait_until_idle(&self) -> Result<()> {
+        let mut since = Instant::now();
+        let mut before = self.cpu()?;
+        wait::until_true("the daemons are idle", Duration::from_secs(60), || {
+            let window = since.elapsed();
+            if window < IDLE_WINDOW {
+                return Ok(false);
+            }
+            let now = self.cpu()?;
+            let used = now.saturating_sub(before);
+            since = Instant::now();
+            before = now;
+            Ok(used < window / 10)
+        })
     }
 
     /// Measures `work`, which returns how many operations it has done.

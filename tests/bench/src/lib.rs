@@ -46,6 +46,7 @@ pub mod snapshots;
 pub mod soak;
 pub mod span;
 pub mod streams;
+mod tcp;
 pub mod tls;
 mod trace;
 pub mod vms;
