@@ -34,6 +34,8 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     let memory = memory::wanted(state, instance, body)?;
     let (runs, frozen) = (instance.runs(), instance.phase() == Some(Phase::Frozen));
     let starts = instance.current_report().is_some_and(Report::starts_by_itself);
+    // Until it is stopped, such an instance cannot be renamed.
+    let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
     let requested = |intent, phase, description, event| {
@@ -44,7 +46,9 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
         Action::Start if runs => refuse("The instance is already running"),
         Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
         // An instance that is still starting may be stopped too, and one that starts by itself.
-        Action::Stop if !runs && instance.settled() && !starts => refuse("The instance is already stopped"),
+        Action::Stop if !runs && instance.settled() && !starts && !has_failed => {
+            refuse("The instance is already stopped")
+        }
         Action::Stop if stop.force => {
             Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
         }
