@@ -192,18 +192,16 @@ fn a_cluster_is_upgraded_while_clients_and_guests_write() {
     nothing_is_lost();
     drop(writes);
 
-    println!("a member that returns to the release now is refused");
-    exchange(last, &released);
+    println!("a member that returns to the release now does not start");
+    last.stop().unwrap();
+    last.install(&released);
+    last.start().unwrap();
+    wait::until_true("it has ended", SOON, || Ok(!last.running())).unwrap();
+    assert!(std::fs::read_to_string(last.log()).unwrap().contains("it was written by a newer one"));
     let late = json!({"config": {"user.late": "yes"}});
     wait::until("a write without it", SOON, || first.api().run("PATCH", "/1.0", &late).map(Some)).unwrap();
-    wait::until_true("its status says why", SOON, || {
-        let member = first.api().get(&format!("/1.0/cluster/members/{}", last.name))?;
-        Ok(member["message"].as_str().is_some_and(|message| message.contains("upgrade it")))
-    })
-    .unwrap();
+    start_with(last, current);
     let is_written = || Ok(last.api().get("/1.0")?["config"]["user.late"] == "yes");
-    assert!(!is_written().unwrap(), "it got the log");
-    exchange(last, current);
     wait::until_true("it has caught up", SOON, is_written).unwrap();
     bed.wait_online(3).unwrap();
     assert_eq!(guests(&bed).unwrap(), before, "a container was stopped or started");
