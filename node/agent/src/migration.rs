@@ -97,7 +97,7 @@ impl basalt_migration::Agent for Agent {
             ctx.networks.unknown_guests.check(ctx).await?;
             ctx.networks.ready_for(ctx, view, instance).await?;
             ctx.networks.admit(ctx, view, instance).await?;
-            ctx.networks.hold(view, instance).await?;
+            ctx.networks.hold(ctx, view, instance).await?;
         }
         let spec = spec::build(&self, view, instance, &wanted, Purpose::Start).await?;
         ctx.drivers.prepare(&spec).await?;

@@ -69,7 +69,10 @@ impl Translations {
             Err(why) => (Vec::new(), Err(why)),
         };
         let mut held = self.held.lock().await;
-        let rules = held.get_or_insert_default();
+        // Before the first pass, the other instances must keep their rules too.
+        let owner = instance.placement.owner();
+        let rules =
+            held.get_or_insert_with(|| owner.map(|(me, _)| of_running(&self.host, view, me)).unwrap_or_default());
         let before = rules.get(&instance.id).cloned().unwrap_or_default();
         if before == wanted {
             return done;
