@@ -3,15 +3,16 @@
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 use basalt_tests::testbed::{Options, Testbed};
-use basalt_tests::{facility, migration, require};
+use basalt_tests::{facility, migration, require, wait};
 use serde_json::Value;
 
 use super::{
     CLUSTER_PORT, Guests, INTERNET, Machine, PORT, Site, create_projects, guest_endpoint, run, shell, soon, tcp,
 };
-use crate::ovn::endpoint::{Case, Expected, Kind, expect_all};
+use crate::ovn::endpoint::{Case, Expected, Kind, Outcome, expect_all};
 
 #[test]
 fn tenants_are_confined_on_bridges() {
@@ -40,6 +41,7 @@ fn tenants_are_confined_on_bridges() {
     ports_of_members(&bed, &site, &spanning, &separate);
     uses_only_its_address_on_a_lan(&bed, &site);
     does_not_start_unconfined(&bed);
+    protects_a_new_subnet_of_its_member(&site, &spanning);
 
     println!("without an agent, and after a reload of the host's firewall");
     let first = &bed.nodes[0];
@@ -57,6 +59,17 @@ fn tenants_are_confined_on_bridges() {
 
     run(&bed, "project set s restricted=false");
     expect_all(&[tcp("no longer restricted", &spanning.neighbour, site.router.addresses[0], Expected::Passes)]);
+}
+
+fn protects_a_new_subnet_of_its_member(site: &Site, guests: &Guests) {
+    let router = IpAddr::from([198, 51, 100, 254]);
+    shell(&site.router.endpoint, &format!("ip address add {router}/24 dev br0"));
+    expect_all(&[tcp("part of the internet so far", &guests.tenant, router, Expected::Passes)]);
+    shell(&site.members[0].endpoint, "ip address add 198.51.100.1/24 dev eth0");
+    let is_refused = || Ok(guests.tenant.endpoint.tcp((router, PORT).into()) == Outcome::Refused);
+    // The regular pass comes every 30 s.
+    wait::until_true("the new subnet is protected", Duration::from_secs(10), is_refused).unwrap();
+    expect_all(&[tcp("control", &guests.provider, router, Expected::Passes)]);
 }
 
 /// The only voter is down, so the second member cannot build its rules from the state.

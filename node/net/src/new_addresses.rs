@@ -1,0 +1,98 @@
+//! Notices when this host gets a global address, as from DHCP, a router advertisement or an administrator.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use nix::libc;
+use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
+
+use crate::table_changes::HEAD;
+
+/// Position of the scope in a message: `struct ifaddrmsg` follows the head.
+const SCOPE: usize = HEAD + 3;
+/// Position of the first attribute, which is the address.
+const ATTRIBUTE: usize = HEAD + 8;
+
+/// A subscription to the addresses of the network namespace of this process.
+pub struct NewAddresses {
+    socket: TokioSocket,
+    /// The kernel also reports each renewal of an address, which is no news.
+    known: BTreeSet<Vec<u8>>,
+}
+
+impl std::fmt::Debug for NewAddresses {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewAddresses").finish_non_exhaustive()
+    }
+}
+
+impl NewAddresses {
+    /// Subscribes. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn watch() -> io::Result<Self> {
+        let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
+        let groups = 1 << (libc::RTNLGRP_IPV4_IFADDR - 1) | 1 << (libc::RTNLGRP_IPV6_IFADDR - 1);
+        socket.socket_ref().bind(&SocketAddr::new(0, groups))?;
+        Ok(Self { socket, known: BTreeSet::new() })
+    }
+
+    /// Waits until this host may have a new global address.
+    ///
+    /// # Errors
+    /// The socket cannot be read.
+    pub async fn next(&mut self) -> io::Result<()> {
+        loop {
+            match self.socket.recv_from_full().await {
+                Ok((message, _)) if record(&mut self.known, &message) => return Ok(()),
+                Ok(_) => {}
+                // The kernel has dropped messages.
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
+                    self.known.clear();
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Returns whether a message adds a global address to the `known` ones. The kernel sends each in its own datagram.
+fn record(known: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
+    let number = |position: usize| Some(u16::from_ne_bytes(*message.get(position..)?.first_chunk()?));
+    if message.get(SCOPE) != Some(&libc::RT_SCOPE_UNIVERSE) {
+        return false;
+    }
+    let length = number(ATTRIBUTE).map_or(0, usize::from);
+    let Some(address) = message.get(ATTRIBUTE..ATTRIBUTE + length) else { return false };
+    if number(4) == Some(libc::RTM_NEWADDR) {
+        return known.insert(address.to_vec());
+    }
+    known.remove(address);
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: u16, scope: u8) -> Vec<u8> {
+        let head = [&[0; 4][..], &kind.to_ne_bytes(), &[0; HEAD - 6]].concat();
+        [&head[..], &[2, 24, 0, scope, 0, 0, 0, 0], &8_u16.to_ne_bytes(), &[1, 0, 192, 0, 2, 1]].concat()
+    }
+
+    #[test]
+    fn only_global_addresses_count_and_not_their_renewals() {
+        let mut known = BTreeSet::new();
+        for (kind, scope, is_new) in [
+            (libc::RTM_NEWADDR, libc::RT_SCOPE_LINK, false),
+            (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, true),
+            (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, false),
+            (libc::RTM_DELADDR, libc::RT_SCOPE_UNIVERSE, false),
+            (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, true),
+        ] {
+            assert_eq!(record(&mut known, &message(kind, scope)), is_new, "{kind} {scope}");
+        }
+    }
+}
