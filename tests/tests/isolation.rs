@@ -7,6 +7,7 @@
 
 mod bridges;
 mod logical;
+mod restarts;
 mod vm;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

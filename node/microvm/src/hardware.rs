@@ -178,6 +178,8 @@ impl Hardware {
 
 #[cfg(test)]
 mod tests {
+    use basalt_driver::{Attachment, Guest, Nic, Vm};
+
     use super::*;
 
     fn hardware(memory: u64, disks: &[(&str, &str)], mac: u8) -> Hardware {
@@ -194,6 +196,26 @@ mod tests {
         };
         let card = Card { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, offloads: true };
         Hardware { processors: 1, memory, disks: disks.iter().map(disk).collect(), cards: vec![card] }
+    }
+
+    /// The firewall confines a guest by this name.
+    #[test]
+    fn the_tap_has_the_name_that_the_agent_chose() {
+        let id = "12345678-0000-4000-8000-000000000001".parse().unwrap();
+        let mut guest = basalt_driver::testing::spec(id, "v1", Guest::Vm(Vm::default()));
+        guest.nics = vec![Nic {
+            device: "eth0".into(),
+            name: "eth0".into(),
+            host_name: "bst0123456789".into(),
+            attachment: Attachment::Bridge("lab".into()),
+            mac: Mac([2; 6]),
+            mtu: None,
+        }];
+        let hardware = Hardware::of(&guest).unwrap();
+        assert_eq!(hardware.cards[0].tap.bridge.as_deref(), Some("lab"));
+        let interfaces = hardware.config(&guest, Path::new("/run")).unwrap().interfaces;
+        let taps: Vec<_> = interfaces.iter().map(|interface| (interface.tap.as_str(), interface.mac)).collect();
+        assert_eq!(taps, [("bst0123456789", [2; 6])]);
     }
 
     #[test]

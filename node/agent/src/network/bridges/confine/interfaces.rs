@@ -197,3 +197,42 @@ impl Attachment<'_> {
         ))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::instance::Kind;
+    use basalt_model::keys::instance::VM_ENGINE;
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{ClusterState, Version};
+
+    use super::*;
+
+    /// MicroVMs need KVM, so the tests with packets have only the other engines.
+    #[test]
+    fn a_microvm_is_confined_like_a_container() {
+        let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        let mut tenant = testing::project("t");
+        tenant.config = map(&[("restricted", "true")]);
+        let mut lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
+        lab.config = map(&[("ipv4.address", "10.9.0.1/24")]);
+        let mut container = testing::instance("web");
+        container.project = tenant.name.clone();
+        let nic = map(&[("type", "nic"), ("network", "lab"), ("hwaddr", "00:16:3e:00:00:01")]);
+        container.spec.devices.insert("eth0".into(), nic);
+        let mut microvm = container.clone();
+        microvm.spec.kind = Kind::VirtualMachine;
+        microvm.spec.config.insert(VM_ENGINE.to_string(), "micro".into());
+        state.projects.insert(tenant.name.clone(), tenant);
+        state.networks.insert(lab.id(), lab);
+        let view = StateView::new(Version(1), Arc::new(state));
+
+        let confined = guest(&view, &microvm, NodeId(1));
+        assert_eq!(confined, guest(&view, &container, NodeId(1)));
+        let [interface] = &confined.interfaces[..] else { panic!("{confined:?}") };
+        assert_eq!(interface.port.as_str(), host_interface(microvm.id, "eth0"));
+        assert_eq!(interface.ipv4, Ipv4::Reserved(None), "its addresses are filtered");
+    }
+}
