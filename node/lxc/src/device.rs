@@ -19,7 +19,7 @@ use nix::mount::MsFlags;
 use crate::config::IDMAP;
 use crate::mount::Disk;
 use crate::proxy::Proxy;
-use crate::staged::unescape;
+use crate::staged::{is_same_but_for_read_only, unescape};
 pub(crate) use change::{changes, target};
 pub(crate) use parts::{Entry, Parts, of_config};
 
@@ -86,6 +86,10 @@ impl Device {
     fn is_same(&self, other: &Device) -> bool {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
+            (Device::Disk(one), Device::Disk(other)) if one.readonly => {
+                is_same_but_for_read_only(&one.source, &other.source)
+                    && *one == Disk { source: one.source.clone(), ..other.clone() }
+            }
             (Device::Disk(one), Device::Disk(other)) => one == other,
             (Device::Rule(one), Device::Rule(other)) => one == other,
             (Device::Proxy(one), Device::Proxy(other)) => one == other,

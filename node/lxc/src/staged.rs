@@ -118,6 +118,22 @@ fn name(disk: &Disk) -> Option<String> {
     (!words.is_empty()).then(|| format!("{words}={}", escape(&path.to_string_lossy())))
 }
 
+/// Whether two sources of a read-only disk differ only in who makes it read-only. Release 0.1.0 left that to LXC, and its
+/// running guests keep those mounts.
+pub(crate) fn is_same_but_for_read_only(one: &Path, other: &Path) -> bool {
+    let writable_name = |source: &Path| {
+        let name = source.file_name().unwrap_or_default().to_string_lossy();
+        match name.split_once('=') {
+            Some((words, path)) if source.starts_with(ROOT) => {
+                let words: Vec<&str> = words.split(',').filter(|word| *word != MountFlag::ReadOnly.as_str()).collect();
+                format!("{}={path}", words.join(","))
+            }
+            Some(_) | None => format!("={}", escape(&source.to_string_lossy())),
+        }
+    };
+    writable_name(one) == writable_name(other)
+}
+
 /// Returns the mount options of a disk, with the one that `readonly` stands for.
 fn flags(disk: &Disk) -> Vec<MountFlag> {
     let mut flags = disk.options.flags.clone();
@@ -351,6 +367,15 @@ mod tests {
         assert_eq!(of("/srv/a !%", &options).unwrap(), Path::new(directory).join(name));
         let refused = of(&format!("/{}", "long/".repeat(50)), &options).unwrap_err().to_string();
         assert!(refused.starts_with("device data: source: the path is too long"), "{refused}");
+    }
+
+    #[test]
+    fn a_read_only_mount_of_the_previous_release_is_recognised() {
+        let staged = |name: &str| Path::new(ROOT).join("!c1").join(name);
+        assert!(is_same_but_for_read_only(Path::new("/srv/a"), &staged("ro=!srv!a")));
+        assert!(is_same_but_for_read_only(&staged("single,nodev=!v"), &staged("single,nodev,ro=!v")));
+        assert!(!is_same_but_for_read_only(Path::new("/srv/b"), &staged("ro=!srv!a")));
+        assert!(!is_same_but_for_read_only(Path::new("/srv/a"), &staged("noexec,ro=!srv!a")));
     }
 
     #[test]
