@@ -152,9 +152,11 @@ fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
     let files = host::run(&["find", "/sys/fs/cgroup", "-ignore_readdir_race", "-path", &pattern]).unwrap();
     let limits: String = files.lines().map(|file| std::fs::read_to_string(file).unwrap()).collect();
     assert_eq!(limits, "10000\n10000\n", "each container of a tenant has the default limit on processes");
-    run("stop c1 --force").unwrap();
-    // What was allowed earlier ends with the permission.
+    // What was allowed earlier ends with the permission, but blocks no change of the running container.
     run("project unset default restricted.containers.lowlevel").unwrap();
+    run("config set c1 limits.processes=500").unwrap();
+    assert!(files.lines().any(|file| std::fs::read_to_string(file).unwrap() == "500\n"));
+    run("stop c1 --force").unwrap();
     let refused = format!("{:#}", run("start c1").unwrap_err());
     assert!(refused.contains("security.syscalls.deny_default: would let the container reach"), "{refused}");
     run("project set default restricted.containers.lowlevel=allow").unwrap();

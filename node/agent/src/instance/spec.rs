@@ -62,9 +62,12 @@ pub(crate) async fn build(
     purpose: Purpose<'_>,
 ) -> Result<GuestSpec, StepError> {
     let ctx = &agent.ctx;
-    let config = view.expanded_config(&instance.project, &instance.spec);
+    let mut config = view.expanded_config(&instance.project, &instance.spec);
     let mut drawn = Drawn::new(instance);
     let stays = matches!(purpose, Purpose::Change(_)) && instance.spec.kind == Kind::Container;
+    if instance.spec.kind == Kind::Container {
+        container::confine(view, instance, &mut config, stays)?;
+    }
     let GuestDevices { nics, mut disks, files, proxies, volumes, mut missing } =
         device::build(ctx, view, instance, &mut drawn, stays).await?;
     fail_for(&missing, stays)?;

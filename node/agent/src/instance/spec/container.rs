@@ -78,6 +78,23 @@ pub(super) async fn choose(
     Ok(Chosen { root, ids: Some(ids), runs })
 }
 
+/// Refuses to start a container with keys that its project forbids. One that `keeps_running` loses them instead, so that it
+/// follows other changes, and does not gain them by rebooting.
+pub(super) fn confine(
+    view: &StateView,
+    instance: &Instance,
+    config: &mut Config,
+    keeps_running: bool,
+) -> Result<(), StepError> {
+    for (key, why) in view.forbidden_escapes(&instance.project, config) {
+        if !keeps_running {
+            return Err(StepError::Refused(format!("{key}: {why}")));
+        }
+        config.remove(key);
+    }
+    Ok(())
+}
+
 /// Builds the container parts, after giving the files of its root their owners.
 pub(super) async fn build(
     ctx: &Context,
@@ -86,9 +103,6 @@ pub(super) async fn build(
     config: &Config,
     chosen: Chosen,
 ) -> Result<Container, StepError> {
-    if let Some((key, why)) = view.forbidden_escapes(&instance.project, config).first() {
-        return Err(StepError::Refused(format!("{key}: {why}")));
-    }
     let syscalls = syscalls(config, forbids_subvolumes(view, instance, config))?;
     let (root, id_map) = own_files(ctx, instance, config, chosen).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
