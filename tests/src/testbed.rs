@@ -56,6 +56,8 @@ pub struct Options {
     /// A quarter of the usual heartbeats, and elections that come later to match. Heartbeats are most of what an idle agent
     /// does in a debug build, so it is the default there. Tests of elections turn it off.
     pub slow_raft: bool,
+    /// The agents listen on all addresses, as installed ones do, instead of on that of their node.
+    pub listen_on_all: bool,
     /// Additional arguments for `basaltd`.
     pub arguments: Vec<String>,
     /// A directory with another version of `basaltd` and `basalt`; `None` for those just built.
@@ -65,8 +67,17 @@ pub struct Options {
 impl Options {
     /// Nodes with the fake driver.
     pub fn fake(nodes: usize) -> Self {
-        let (storage, slow_raft, arguments) = ("dir".into(), cfg!(debug_assertions), Vec::new());
-        Self { nodes, fake: true, host_link: false, storage, ovn: false, slow_raft, arguments, programs: None }
+        Self {
+            nodes,
+            fake: true,
+            host_link: false,
+            storage: "dir".into(),
+            ovn: false,
+            slow_raft: cfg!(debug_assertions),
+            listen_on_all: false,
+            arguments: Vec::new(),
+            programs: None,
+        }
     }
 
     /// Nodes with real containers.

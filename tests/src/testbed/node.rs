@@ -57,7 +57,14 @@ impl Node {
         std::fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
         let cgroup = format!("basalt/{name}");
         let log = slot.dir().join(format!("{name}.log"));
-        let (fake, storage, arguments) = (options.fake, options.storage.clone(), options.arguments.clone());
+        let fake = options.fake;
+        let storage = options.storage.clone();
+        let mut arguments = Vec::new();
+        if !options.listen_on_all {
+            arguments.extend(["--listen".into(), format!("{address}:8443")]);
+            arguments.extend(["--cluster-listen".into(), format!("{address}:8444")]);
+        }
+        arguments.extend(options.arguments.iter().cloned());
         let holder = holder::start(&netns)?;
         let programs = Mutex::new(options.programs.clone().unwrap_or_else(|| programs::directory().to_owned()));
         let (switch, process) = (None, Mutex::new(None));
@@ -127,10 +134,6 @@ impl Node {
             self.program("basaltd").display().to_string(),
             "--state-dir".into(),
             self.dir.display().to_string(),
-            "--listen".into(),
-            format!("{}:8443", self.address),
-            "--cluster-listen".into(),
-            format!("{}:8444", self.address),
             "--cgroup-prefix".into(),
             self.cgroup.clone(),
             "--log".into(),
