@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+basalt network create mesh
+page 'basalt config set core.dns_address'

@@ -1,0 +1,4 @@
+# shellcheck shell=bash
+needs vm
+small_vms
+page 'basalt storage set'

@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+cluster 2
+page 'basalt cluster set'

@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+basalt project create lab -c restricted=true
+page 'basalt trust token'
