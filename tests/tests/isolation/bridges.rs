@@ -37,6 +37,7 @@ fn tenants_are_confined_on_bridges() {
         resolves_only_its_project(guests);
         guests.cannot_forge();
     }
+    does_not_reach_the_next_holder_of_an_address(&separate);
     spanning.can_be_opened(&bed, &site);
     ports_of_members(&bed, &site, &spanning, &separate);
     uses_only_its_address_on_a_lan(&bed, &site);
@@ -59,6 +60,20 @@ fn tenants_are_confined_on_bridges() {
 
     run(&bed, "project set s restricted=false");
     expect_all(&[tcp("no longer restricted", &spanning.neighbour, site.router.addresses[0], Expected::Passes)]);
+}
+
+/// A member that cannot follow the state still has the address of a deleted guest among those of its project.
+fn does_not_reach_the_next_holder_of_an_address(guests: &Guests) {
+    let Guests { tenant, sibling, provider, .. } = guests;
+    let address = sibling.addresses[0];
+    let link = shell(&provider.endpoint, "ip -br link show dev eth0");
+    let mac = link.split_whitespace().nth(2).unwrap();
+    shell(&provider.endpoint, &format!("ip address add {address}/32 dev eth0"));
+    shell(&tenant.endpoint, &format!("ip neighbour replace {address} lladdr {mac} dev eth0"));
+    assert_eq!(tenant.endpoint.tcp((address, PORT).into()).responder(), None);
+    shell(&provider.endpoint, &format!("ip address del {address}/32 dev eth0"));
+    shell(&tenant.endpoint, &format!("ip neighbour del {address} dev eth0"));
+    tenant.endpoint.wait_response((address, PORT).into(), &sibling.endpoint.name);
 }
 
 fn protects_a_new_subnet_of_its_member(site: &Site, guests: &Guests) {
