@@ -10,6 +10,7 @@
 mod batch;
 mod elements;
 mod groups;
+mod late_interfaces;
 mod records;
 mod tables;
 
@@ -76,6 +77,11 @@ impl Host {
     /// Creates the value for the name servers of confined guests; the host is not changed yet.
     pub fn resolvers(&self) -> Resolvers {
         Resolvers::new(Arc::clone(&self.runner), State::of_tenants(&self.state_dir).part(RESOLVERS))
+    }
+
+    /// Adds to the saved script of the [`Confiner`] the interfaces that were confined later. Other scripts stay as they are.
+    pub(super) async fn with_late_interfaces(&self, script: String) -> Result<String, Error> {
+        late_interfaces::complete(&State::of_tenants(&self.state_dir).part(INTERFACES), script).await
     }
 
     /// Returns the packets that each rule of the [`Confiner`] has denied since the last call.
@@ -151,6 +157,11 @@ impl Confiner {
     /// Returns the tables, once after each change.
     pub fn take_unsaved(&mut self) -> Option<UnsavedTables> {
         Some(UnsavedTables { parts: self.tables.take_unsaved()?, state: self.state.clone() })
+    }
+
+    /// Makes [`Confiner::take_unsaved`] return the tables again.
+    pub fn note_failed_save(&mut self) {
+        self.tables.note_failed_save();
     }
 
     /// Gives each client one IPv4 address of a bridge whose DHCP server would otherwise choose, so that the address can

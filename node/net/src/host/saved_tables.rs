@@ -12,7 +12,7 @@ impl Host {
     /// Reloads those of our tables that another program has removed.
     ///
     /// # Errors
-    /// The first failure; the other tables are loaded all the same.
+    /// The saved files cannot be read, or nft rejects a script. It loads the other scripts all the same.
     pub async fn restore_tables(&self) -> Result<(), Error> {
         let _changes = self.changes.lock().await;
         let _acl_changes = self.acl_changes.lock().await;
@@ -28,6 +28,7 @@ impl Host {
         for script in scripts {
             let Some(missing) = missing_table(&script, &listing) else { continue };
             info!(table = missing, "the firewall table was missing; reloading it as it was");
+            let script = self.with_late_interfaces(script).await?;
             let marked = format!("{script}table inet {MARKER}\ndelete table inet {MARKER}\n");
             let loaded = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked)).await;
             outcome = outcome.and(loaded.map(drop).map_err(|source| Error::Firewall { source }));

@@ -182,6 +182,7 @@ impl Networks {
             && let Err(error) = tables.save().await
         {
             tracing::warn!(error = chain(&error), "cannot record the firewall rules of restricted projects");
+            self.enforcement.lock().await.confiner.note_failed_save();
         }
     }
 

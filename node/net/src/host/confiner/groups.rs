@@ -10,7 +10,7 @@ use crate::IfName;
 use crate::confinement::{Group, GroupId, Policy, ResolverPorts};
 
 /// The number of the group without peers, which reaches only the internet.
-const NO_GROUP: u32 = 0;
+pub(super) const NO_GROUP: u32 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {

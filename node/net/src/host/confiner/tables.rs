@@ -10,7 +10,7 @@ use super::elements::{self, Element, Family, TABLE};
 use crate::Error;
 use crate::table::MARKER;
 
-const RULES: &str = include_str!("rules.nft");
+pub(super) const RULES: &str = include_str!("rules.nft");
 
 /// Elements that change together. No element is in two parts, and an unchanged part keeps its pointer.
 pub(super) type Part = Arc<BTreeSet<Element>>;
@@ -82,6 +82,11 @@ impl Tables {
         self.update(runner, wanted).await?;
         self.listing = Some(list(runner).await?);
         Ok(())
+    }
+
+    /// Makes [`Tables::take_unsaved`] return the elements again.
+    pub(super) fn note_failed_save(&mut self) {
+        self.is_saved = false;
     }
 
     /// Returns the loaded elements, once after each change.

@@ -1,0 +1,54 @@
+//! Completes a saved script. A start records its interface at once, but the script is saved later, so an agent that was
+//! killed in between has left a script without that guest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::elements::{self, Element, TABLE};
+use super::groups::NO_GROUP;
+use super::records::{self, Record};
+use super::tables::RULES;
+use crate::state::State;
+use crate::{Error, IfName};
+
+/// Returns any saved script, with the recorded interfaces that it lacks if it is that of the confinement.
+pub(super) async fn complete(interfaces: &State, script: String) -> Result<String, Error> {
+    if !script.contains(&format!("table inet {TABLE} {{")) {
+        return Ok(script);
+    }
+    Ok(with_interfaces(script, &interfaces.in_background(records::read).await?))
+}
+
+/// The added interfaces reach only the internet.
+fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> String {
+    let quoted: BTreeSet<&str> = script.split('"').collect();
+    let missing = records.values().filter(|record| !quoted.contains(record.port.name.as_str()));
+    let added: Vec<Element> =
+        missing.flat_map(|record| elements::of_port(&record.port, NO_GROUP, record.is_enclosed)).collect();
+    if added.is_empty() {
+        return script;
+    }
+    // A host has no bridge table before its first confined interface.
+    if !script.contains(&format!("table bridge {TABLE} {{")) {
+        script += RULES.split_once("table inet").map_or(RULES, |(bridge_rules, _)| bridge_rules);
+    }
+    script + &elements::commands("add", &added.iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::confinement::Port;
+
+    #[test]
+    fn each_recorded_interface_is_added_once() {
+        let record = |name: &str| {
+            let name = IfName::new(name).unwrap();
+            (name.clone(), Record { port: Port { name, sources: None }, is_enclosed: false })
+        };
+        let first = with_interfaces(String::new(), &[record("bst1")].into());
+        let both = with_interfaces(first, &[record("bst1"), record("bst2")].into());
+        for part in ["table bridge basalt__tenants {", "\"bst1\" : 0xd0000000", "\"bst2\" : 0xd0000000"] {
+            assert_eq!(both.matches(part).count(), 1, "{part} in {both}");
+        }
+    }
+}
