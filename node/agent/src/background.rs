@@ -166,8 +166,8 @@ pub(super) async fn watch_firewall(agent: Arc<Agent>) {
         loop {
             // Also at the start, for a reload while no agent was running.
             agent.ctx.networks.restore_tables().await;
-            changes.next().await?;
-            agent.ctx.networks.upkeep.note_firewall_change();
+            let change = changes.next().await?;
+            agent.ctx.networks.upkeep.note_firewall_change(change);
             agent.background.networks.notify_one();
         }
     };

@@ -65,5 +65,5 @@ pub use proxy_nat::Translation;
 pub use spec::{
     AclPolicy, AclRule, BridgeAcls, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict,
 };
-pub use table_changes::TableChanges;
+pub use table_changes::{ForeignChange, TableChanges};
 pub use unbridged::Unbridged;

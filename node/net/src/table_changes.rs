@@ -22,6 +22,14 @@ pub(crate) const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT
 /// Holds the reports of our largest transactions. Lost reports count as a change, and cause a slow check of all tables.
 const BUFFER_SIZE: usize = 16 << 20;
 
+/// What is known about changes of our tables by other programs. The later variants say more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ForeignChange {
+    /// Reports are missing.
+    Possible,
+    Reported,
+}
+
 /// A subscription to the changes of nftables in the network namespace of this process.
 pub struct TableChanges {
     socket: TokioSocket,
@@ -51,15 +59,15 @@ impl TableChanges {
     ///
     /// # Errors
     /// The socket cannot be read.
-    pub async fn next(&mut self) -> io::Result<()> {
+    pub async fn next(&mut self) -> io::Result<ForeignChange> {
         loop {
             match self.socket.recv_from_full().await {
-                Ok((messages, _)) if self.transaction.read(&messages) => return Ok(()),
+                Ok((messages, _)) if self.transaction.read(&messages) => return Ok(ForeignChange::Reported),
                 Ok(_) => {}
                 // The kernel has dropped messages.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
                     self.transaction = Transaction::default();
-                    return Ok(());
+                    return Ok(ForeignChange::Possible);
                 }
                 Err(error) => return Err(error),
             }

@@ -27,7 +27,7 @@ use crate::confinement::{Check, Policy, ResolverPorts};
 use crate::dnsmasq::reserved::{self, AddressPool, Reservations};
 use crate::dnsmasq::resolvers::{self, Resolvers};
 use crate::state::State;
-use crate::{Error, HwAddr, IfName, Scope, table};
+use crate::{Error, ForeignChange, HwAddr, IfName, Scope, table};
 use groups::Groups;
 use tables::{Part, Tables};
 
@@ -150,8 +150,8 @@ impl Confiner {
     ///
     /// # Errors
     /// The tables cannot be listed or loaded.
-    pub async fn repair(&mut self) -> Result<(), Error> {
-        self.tables.repair(&*self.host.runner).await
+    pub async fn repair(&mut self, change: ForeignChange) -> Result<(), Error> {
+        self.tables.repair(&*self.host.runner, change).await
     }
 
     /// Returns the tables, once after each change.

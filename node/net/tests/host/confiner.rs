@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use basalt_net::confinement::{Bridge, Check, Group, GroupId, Policy, Port, Sources};
-use basalt_net::{Confiner, Host, HwAddr};
+use basalt_net::{Confiner, ForeignChange, Host, HwAddr};
 
 use crate::bed::{FailingRunner, TestBed, in_namespace, out};
 use crate::{name, spec};
@@ -70,9 +70,17 @@ fn a_new_guest_gets_the_same_elements_without_running_nft() {
         confiner.enforce(&policy(2), Check::Changes).await.unwrap();
         assert_eq!(ruleset(), added);
 
-        out("nft flush set bridge basalt__tenants filtered");
-        confiner.repair().await.unwrap();
-        assert_eq!(ruleset(), added);
+        for change in [ForeignChange::Reported, ForeignChange::Possible] {
+            out("nft flush set bridge basalt__tenants filtered");
+            confiner.repair(change).await.unwrap();
+            assert_eq!(ruleset(), added);
+        }
+        let handles = || out("nft -a list ruleset");
+        let intact = handles();
+        confiner.repair(ForeignChange::Possible).await.unwrap();
+        assert_eq!(handles(), intact);
+        confiner.repair(ForeignChange::Reported).await.unwrap();
+        assert_ne!(handles(), intact, "after a reported change, the listing proves nothing");
     });
 }
 

@@ -9,8 +9,8 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::instance::Instance;
@@ -20,7 +20,7 @@ use basalt_model::network::Network;
 use basalt_model::restriction::confinement;
 use basalt_model::{NetworkName, StateView};
 use basalt_net::confinement::Check;
-use basalt_net::{AddressPool, Confiner, Host, HwAddr, IfName, Resolvers};
+use basalt_net::{AddressPool, Confiner, ForeignChange, Host, HwAddr, IfName, Resolvers};
 use basalt_runtime::chain;
 use tokio::sync::{Mutex, Notify};
 
@@ -56,7 +56,7 @@ pub(crate) struct Upkeep {
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
     is_firewall_watched: AtomicBool,
-    has_firewall_changed: AtomicBool,
+    firewall_change: std::sync::Mutex<Option<ForeignChange>>,
 }
 
 impl Upkeep {
@@ -66,23 +66,27 @@ impl Upkeep {
             saving: Mutex::default(),
             resolvers_outdated: Notify::new(),
             is_firewall_watched: AtomicBool::new(false),
-            has_firewall_changed: AtomicBool::new(false),
+            firewall_change: std::sync::Mutex::default(),
         }
     }
 
     /// Records whether the changes of other programs are reported from now on.
     pub(crate) fn set_firewall_watched(&self, is_watched: bool) {
-        self.note_firewall_change();
+        self.note_firewall_change(ForeignChange::Possible);
         self.is_firewall_watched.store(is_watched, Ordering::SeqCst);
     }
 
-    pub(crate) fn note_firewall_change(&self) {
-        self.has_firewall_changed.store(true, Ordering::SeqCst);
+    pub(crate) fn note_firewall_change(&self, change: ForeignChange) {
+        let mut known = self.firewall_change.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = (*known).max(Some(change));
     }
 
-    /// Whether another program may have changed the tables since the last call.
-    fn take_firewall_change(&self) -> bool {
-        self.has_firewall_changed.swap(false, Ordering::SeqCst) || !self.is_firewall_watched.load(Ordering::SeqCst)
+    /// Returns what other programs have done to the tables since the last call.
+    fn take_firewall_change(&self) -> Option<ForeignChange> {
+        if !self.is_firewall_watched.load(Ordering::SeqCst) {
+            self.note_firewall_change(ForeignChange::Possible);
+        }
+        self.firewall_change.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
@@ -99,8 +103,9 @@ impl Networks {
         }
         let mut enforcement = self.enforcement.lock().await;
         let mut outcome = enforcement.apply(ctx, check).await;
-        if outcome.is_ok() && check == Check::Everything {
-            outcome = enforcement.repair(self.upkeep.take_firewall_change()).await;
+        if check == Check::Everything {
+            // Also after a failure: the guests that run need their filters back.
+            outcome = outcome.and(enforcement.repair(self.upkeep.take_firewall_change()).await);
         }
         if let Err(why) = outcome {
             tracing::warn!(why, "cannot confine the guests of restricted projects; trying again");
@@ -117,18 +122,11 @@ impl Networks {
         if confinement::of(view, &instance.project).is_none() {
             return Ok(());
         }
-        let guest = interfaces::guest(view, instance, ctx.me);
-        if guest.interfaces.is_empty() {
+        if interfaces::guest(view, instance, ctx.me).interfaces.is_empty() {
             return Ok(());
         }
         let mut enforcement = self.enforcement.lock().await;
-        let latest = ctx.cluster.view();
-        let mut has_changed = enforcement.planner.read(&latest, ctx.me);
-        // The plan of a move can have another project and other devices.
-        let moving = latest.instances.get(&instance.id).and_then(|saved| saved.placement.moving());
-        if moving.is_some_and(|moving| moving.to == Some(ctx.me)) && instance.placement.moving().is_none() {
-            has_changed |= enforcement.planner.anticipate(&latest, ctx.me, instance.id, guest);
-        }
+        let has_changed = enforcement.planner.read(&ctx.cluster.view(), ctx.me);
         if has_changed || !enforcement.is_applied || enforcement.refusal(instance).is_some() {
             let applied = enforcement.apply(ctx, Check::Changes).await;
             applied.map_err(|why| format!("this member cannot confine the guests of restricted projects: {why}"))?;
@@ -240,15 +238,15 @@ impl Enforcement {
     }
 
     /// Undoes the changes of other programs, if there may be any.
-    async fn repair(&mut self, has_firewall_changed: bool) -> Result<(), String> {
-        if !has_firewall_changed && self.repaired.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
+    async fn repair(&mut self, change: Option<ForeignChange>) -> Result<(), String> {
+        if change.is_none() && self.repaired.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
             return Ok(());
         }
         self.repaired = None;
-        self.is_applied = false;
-        self.confiner.repair().await.map_err(|error| chain(&error))?;
+        let was_applied = std::mem::take(&mut self.is_applied);
+        self.confiner.repair(change.unwrap_or(ForeignChange::Possible)).await.map_err(|error| chain(&error))?;
         self.repaired = Some(Instant::now());
-        self.is_applied = true;
+        self.is_applied = was_applied;
         Ok(())
     }
 

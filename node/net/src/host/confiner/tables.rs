@@ -7,8 +7,8 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place};
 
 use super::batch::Batch;
 use super::elements::{self, Element, Family, TABLE};
-use crate::Error;
 use crate::table::MARKER;
+use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
@@ -71,16 +71,22 @@ impl Tables {
     }
 
     /// Undoes what other programs have changed since the last update.
-    pub(super) async fn repair(&mut self, runner: &dyn CommandRunner) -> Result<(), Error> {
+    pub(super) async fn repair(&mut self, runner: &dyn CommandRunner, change: ForeignChange) -> Result<(), Error> {
         let Some(wanted) = self.loaded.clone().filter(|loaded| !loaded.is_empty()) else { return Ok(()) };
-        if let Some(listing) = &self.listing
+        // A reported change may have come between the last load and its listing.
+        if change == ForeignChange::Possible
+            && let Some(listing) = &self.listing
             && *listing == list(runner).await?
         {
             return Ok(());
         }
         self.loaded = None;
+        let families = families(&wanted);
         self.update(runner, wanted).await?;
-        self.listing = Some(list(runner).await?);
+        let listing = list(runner).await?;
+        if families.iter().all(|family| listing.contains(&format!("table {} {TABLE} ", family.as_str()))) {
+            self.listing = Some(listing);
+        }
         Ok(())
     }
 
