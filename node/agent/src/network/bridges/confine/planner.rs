@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use basalt_model::instance::Instance;
+use basalt_model::instance::{Instance, Spec};
 use basalt_model::restriction::confinement;
 use basalt_model::{InstanceId, NetworkName, NodeId, ProjectName, StateView, Table};
 use basalt_net::HwAddr;
@@ -57,14 +57,6 @@ impl Planner {
         has_changed
     }
 
-    /// Has a guest that is moving here count as it will be after the move, until its instance changes again. Returns
-    /// whether that is a change.
-    pub(super) fn anticipate(&mut self, view: &StateView, me: NodeId, id: InstanceId, guest: Guest) -> bool {
-        self.set(view, id, Some(guest));
-        self.observe_reachable(view, me);
-        !self.changed_projects.is_empty()
-    }
-
     pub(super) fn guest(&self, id: InstanceId) -> Option<&Guest> {
         self.guests.get(self.projects.get(&id)?)?.get(&id)
     }
@@ -106,6 +98,21 @@ impl Planner {
     }
 
     fn relevant(&self, view: &StateView, instance: &Instance, me: NodeId) -> Option<Guest> {
+        if let Some(moving) = instance.placement.moving()
+            && moving.to == Some(me)
+            && moving.from != me
+        {
+            // It arrives with the project and the devices of the plan, and may run before the move is committed.
+            let plan = &moving.plan;
+            let spec = Spec {
+                devices: plan.spec.devices.clone(),
+                profiles: plan.spec.profiles.clone(),
+                ..instance.spec.clone()
+            };
+            let arriving =
+                Instance { spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
+            return Some(interfaces::guest(view, &arriving, me));
+        }
         let is_relevant = instance.placement.concerns(me) || self.observers.contains_key(&instance.project);
         is_relevant.then(|| interfaces::guest(view, instance, me))
     }

@@ -1,9 +1,10 @@
 use std::sync::Arc;
 
-use basalt_model::instance::{Intent, Placement};
+use basalt_model::instance::{Intent, Move, MovePlan, Placement};
 use basalt_model::level::LEVEL_11;
 use basalt_model::network::{Network, NetworkKind, NicAddress};
 use basalt_model::project::Project;
+use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, Version};
 use rand::rngs::StdRng;
@@ -106,4 +107,28 @@ fn a_start_changes_only_the_groups_that_may_reach_its_guest() {
     let after = plan(&mut planner, &state);
     let kept = after.groups.iter().filter(|(id, group)| Arc::ptr_eq(group, &before.groups[*id]));
     assert_eq!(kept.map(|(id, _)| id.project.as_str()).collect::<Vec<_>>(), ["b"]);
+}
+
+#[test]
+fn an_arriving_guest_is_confined_as_in_the_plan_of_its_move() {
+    let source = NodeId(2);
+    let mut state = cluster();
+    put(&mut state, 1, "free", source, Intent::Running);
+    let mut planner = Planner::default();
+    assert!(plan(&mut planner, &state).groups.is_empty());
+    let mut instance = state.instances.get(&id(1)).unwrap().clone();
+    let planned = MovePlan {
+        target: Target::Any,
+        project: ProjectName::new("b").unwrap(),
+        name: instance.name.clone(),
+        spec: instance.spec.clone(),
+    };
+    let moving =
+        Move { from: source, epoch: Epoch(1), to: Some(HERE), target_epoch: Epoch(2), plan: planned, live: None };
+    instance.placement = Placement::Moving(Box::new(moving));
+    state.instances.insert(id(1), instance);
+    let policy = plan(&mut planner, &state);
+    let groups: Vec<_> = policy.groups.iter().map(|(id, group)| (id.project.as_str(), group.ports.len())).collect();
+    assert_eq!(groups, [("b", 1)]);
+    assert!(policy.released.is_empty());
 }
