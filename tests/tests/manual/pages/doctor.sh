@@ -1,3 +1,4 @@
 # shellcheck shell=bash
 cluster 2
-page 'basalt doctor'
+# The members set up their tunnel a moment after the join.
+page 'basalt doctor' retry
