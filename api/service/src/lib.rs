@@ -36,6 +36,7 @@ mod host_access;
 pub mod identity;
 pub mod image;
 pub mod image_quota;
+mod incomplete_copies;
 pub mod instance;
 mod instance_resource;
 mod leader;

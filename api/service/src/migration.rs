@@ -7,10 +7,9 @@
 //!  relay   the client, to both           websocket operation             websocket operation
 //! ```
 
-pub(crate) mod incomplete;
 pub(crate) mod receive;
 
-use basalt_model::{SnapshotName, Timestamp};
+use basalt_model::{SnapshotName, Timestamp, VolumeId};
 use basalt_port::PortError;
 use basalt_port::migration::{Incoming, Offered, Payload, Peer, ProgressSink, Transport};
 use basalt_types::operation::Class;
@@ -163,6 +162,27 @@ pub(crate) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
     let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
     let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();
     SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
+}
+
+/// Checks the deletion of an instance or a storage volume.
+///
+/// # Errors
+/// It follows an incomplete copy, or only the owner knows.
+pub(crate) fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
+    let Some(volume) = call.view.volume(id) else { return Ok(()) };
+    if call.incomplete_copies.was_requested(id)
+        && let Some((owner, _)) = volume.owner()
+        && call.view.online(owner)
+    {
+        call.on(owner)?;
+    }
+    match call.incomplete_copies.take_recent(id) {
+        None => Ok(()),
+        Some(what) => Err(Error::Refused(format!(
+            "{volume} was not deleted: the copy that was just sent to LXD or Incus lacks {what}. For containers and \
+             volumes, `basalt move` keeps hard links and ACLs. If the copy is good enough, delete the original again"
+        ))),
+    }
 }
 
 #[cfg(test)]

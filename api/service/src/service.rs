@@ -19,8 +19,8 @@ use basalt_types::operation::Operation;
 
 use crate::context::TaskContext;
 use crate::error::Error;
+use crate::incomplete_copies::IncompleteCopies;
 use crate::members::Members;
-use crate::migration::incomplete::IncompleteCopies;
 use crate::object_lock::Locks;
 use crate::operation::{Handle, New};
 use crate::outcome::Metadata;

@@ -10,7 +10,7 @@ use serde_json::{Map, json};
 use super::stopped;
 use crate::call::Call;
 use crate::error::Error;
-use crate::migration::incomplete;
+use crate::migration;
 use crate::outcome::Outcome;
 use crate::{render, wait};
 
@@ -55,7 +55,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             return Err(Error::Unavailable(why));
         }
     }
-    incomplete::check_deletion(&call, instance.id.into())?;
+    migration::check_deletion(&call, instance.id.into())?;
     call.propose(delete).await?;
     match lost {
         None => deleting(&call, instance),

@@ -11,9 +11,6 @@ use std::time::Duration;
 use basalt_model::{ClusterState, VolumeId};
 use tokio::time::Instant;
 
-use crate::call::Call;
-use crate::error::Error;
-
 /// Time after a transfer in which a deletion counts as the end of a move. The other server may still be busy with the copy.
 const MOVE_WINDOW: Duration = Duration::from_secs(600);
 
@@ -48,43 +45,25 @@ impl IncompleteCopies {
         notes.requested.insert(volume);
     }
 
-    pub(super) fn note_omission(&self, volume: VolumeId, what: String) {
+    pub(crate) fn note_omission(&self, volume: VolumeId, what: String) {
         self.notes().omissions.insert(volume, Omission { what, sent_at: None });
     }
 
     /// Notes the end of a transfer, and returns what it has left out.
-    pub(super) fn note_end(&self, volume: VolumeId) -> Option<String> {
+    pub(crate) fn note_end(&self, volume: VolumeId) -> Option<String> {
         let mut notes = self.notes();
         let omission = notes.omissions.get_mut(&volume).filter(|omission| omission.sent_at.is_none())?;
         omission.sent_at = Some(Instant::now());
         Some(omission.what.clone())
     }
 
-    fn take_recent(&self, volume: VolumeId) -> Option<String> {
+    pub(crate) fn was_requested(&self, volume: VolumeId) -> bool {
+        self.notes().requested.contains(&volume)
+    }
+
+    pub(crate) fn take_recent(&self, volume: VolumeId) -> Option<String> {
         let omission = self.notes().omissions.remove(&volume)?;
         omission.sent_at.is_none_or(|at| at.elapsed() < MOVE_WINDOW).then_some(omission.what)
-    }
-}
-
-/// Checks the deletion of an instance or a storage volume.
-///
-/// # Errors
-/// It follows an incomplete copy, or only the owner knows.
-pub(crate) fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
-    let Some(volume) = call.view.volume(id) else { return Ok(()) };
-    let was_requested = call.incomplete_copies.notes().requested.contains(&id);
-    if was_requested
-        && let Some((owner, _)) = volume.owner()
-        && call.view.online(owner)
-    {
-        call.on(owner)?;
-    }
-    match call.incomplete_copies.take_recent(id) {
-        None => Ok(()),
-        Some(what) => Err(Error::Refused(format!(
-            "{volume} was not deleted: the copy that was just sent to LXD or Incus lacks {what}. For containers and \
-             volumes, `basalt move` keeps hard links and ACLs. If the copy is good enough, delete the original again"
-        ))),
     }
 }
 
