@@ -17,6 +17,9 @@ step("creates a tenant, who sees only its own project", async () => {
   await admin.visit("/projects");
   await admin.button("Create tenant").first().click();
   await admin.dialog.getByLabel(/name/i).first().fill("acme");
+  const sharing = admin.dialog.getByLabel("Share default images");
+  assert(!(await sharing.isChecked()), "private images are shared only on request");
+  await sharing.check();
   await admin.submit("Create tenant");
   const link = await admin.dialog.locator("code").first().innerText();
   await admin.button("Done").click();

@@ -34,11 +34,9 @@ export const createProject = actionsOn<object>()({
 export interface Offering {
   pools: string[];
   networks: string[];
-  /** Whether the caller may share the images of the default project. */
-  images: boolean;
 }
 
-function newTenant({ pools, networks, images }: Offering) {
+function newTenant({ pools, networks }: Offering) {
   const quotas = { instances: "10", snapshots: "20", cpu: "", memory: "", disk: "", traffic: "" };
   return {
     name: "",
@@ -46,7 +44,7 @@ function newTenant({ pools, networks, images }: Offering) {
     role: "operator",
     pool: pools[0] ?? "",
     network: networks[0] ?? "",
-    images,
+    images: false,
     ...quotas,
   };
 }
@@ -124,13 +122,12 @@ export const createTenant = actionsOn<Offering>()({
       options: networks,
       free: networks.length === 0,
       required: true,
-      help: "Only an OVN network keeps a guest from using the address of another.",
     },
     {
       name: "images",
       label: "Share default images",
       half: true,
-      help: "The tenant can then download images, but not upload or publish its own. Needs an administrator.",
+      help: "The tenant can then launch all images of the default project, also private ones, but not upload or publish its own. Needs an administrator.",
     },
     { ...quota, name: "instances", label: "Instances in all", key: "limits.instances" },
     { ...quota, name: "snapshots", label: "Snapshots in all", key: "limits.snapshots" },
@@ -175,8 +172,8 @@ export const createTenant = actionsOn<Offering>()({
   done: (_, { name }) => `Created tenant ${name}`,
   reveal: (link, _, tenant) => invitation(link, userOf(tenant)),
   example: {
-    target: { pools: ["default"], networks: ["basaltbr0"], images: true },
-    input: { name: "acme", memory: "16GiB" },
+    target: { pools: ["default"], networks: ["basaltbr0"] },
+    input: { name: "acme", memory: "16GiB", images: true },
   },
 });
 

@@ -23,7 +23,7 @@ export function useOffering(): Offering | undefined {
   const names = (key: string, all: { name: string }[] = []) => [
     ...new Set(present([...devices.map((device) => device[key]), ...all.map(({ name }) => name)])),
   ];
-  return { pools: names("pool", pools.data), networks: names("network", usable), images: can("cluster") };
+  return { pools: names("pool", pools.data), networks: names("network", usable) };
 }
 
 const LABELS: Record<string, string> = {
