@@ -351,8 +351,24 @@ async fn a_copy_does_not_go_back_to_the_volumes_of_its_source() {
     client.done(client.put(COPY, json!({"profiles": ["default", "logging"]})).await).await;
     restore().await;
     assert_eq!(devices().await, json!({}));
-    assert!(refresh().await.contains("left out: device data: storage volume default/pgdata is in use by db"));
+    let refused = client.post(INSTANCES, copy.clone()).await.error(400);
+    assert!(refused.contains("trial would not get the data of storage volume default/pgdata"), "{refused}");
+    let mut without = copy.clone();
+    without["devices"] = json!({"data": {"type": "none"}});
+    client.done(client.post(INSTANCES, without).await).await;
     assert_eq!(volumes(client, "trial").await, ["logs"], "it has that one through its profile");
+}
+
+#[tokio::test]
+async fn a_refresh_that_would_leave_a_copied_volume_outdated_is_refused() {
+    let world = database().await;
+    let client = world.client();
+    let copy = json!({"name": "trial", "source": {"type": "copy", "source": "db", "refresh": true}});
+    client.done(client.post(INSTANCES, copy.clone()).await).await;
+    client.post(VOLUMES, json!({"name": "restored"})).await.ok();
+    client.patch("/1.0/instances/db", json!({"devices": {"data": mount("restored")}})).await.ok();
+    let refused = client.post(INSTANCES, copy).await.error(400);
+    assert!(refused.contains("storage volume default/restored") && refused.contains("--device data,"), "{refused}");
 }
 
 #[tokio::test]
@@ -378,10 +394,8 @@ async fn a_copy_keeps_its_own_volume_on_another_member() {
     assert_eq!(client.get(COPY).await.ok()["devices"], own);
 
     client.done(client.put(COPY, json!({"profiles": ["default"]})).await).await;
-    let answer = client.post(INSTANCES, json!({"name": "trial", "source": source})).await;
-    let reported = warnings(&answer);
-    client.done(answer).await;
-    assert!(reported.contains("left out: device data"), "{reported}");
+    let refused = client.post(INSTANCES, json!({"name": "trial", "source": source})).await.error(400);
+    assert!(refused.contains("--device data,type=none"), "{refused}");
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ use basalt_model::{
     device,
 };
 use basalt_port::clock;
+use basalt_types::Map;
 use basalt_types::instance::{Post, Source};
 
 use super::import::{new_volumes, owner};
@@ -269,6 +270,61 @@ fn failed(volume: &CustomVolume, error: &Error) -> Error {
     ))
 }
 
+/// Returns the volume that `own` was copied from, if that happened as part of making `copy`.
+fn copied_from(copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
+    match &own.origin {
+        volume::Origin::Copy(origin) if own.created_at == copy.created_at => Some(origin.source),
+        _ => None,
+    }
+}
+
+/// Returns the volume from which a refresh of `copy` updates `own`.
+fn refreshed_from(view: &StateView, copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
+    if view.instances_with(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
+}
+
+/// Refuses a refresh that would leave out a writable volume of the source, unless the user has chosen another device in
+/// its place. The source is often deleted after the last refresh.
+pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance, body: &Post) -> Result<(), Error> {
+    if body.source.share_disks {
+        return Ok(());
+    }
+    let held = view.volumes_of(copy);
+    let is_automatic = |properties: &Map| {
+        held.iter().any(|own| copied_from(copy, own).is_some() && device::is_volume(properties, &own.pool, &own.name))
+    };
+    let mut present = view.expanded_devices(&copy.project, &copy.spec);
+    // With the devices of type `none`.
+    present.extend(copy.spec.devices.clone());
+    let devices = view.expanded_devices(&source.project, &source.spec);
+    for original in view.volumes_of(source) {
+        let is_current =
+            |own: &&CustomVolume| own.id == original.id || refreshed_from(view, copy, own) == Some(original.id);
+        if original.content == Content::Iso || held.iter().any(is_current) {
+            continue;
+        }
+        for (name, properties) in &devices {
+            if !device::is_volume(properties, &original.pool, &original.name) || disk::READONLY.of(properties) {
+                continue;
+            }
+            let path = disk::PATH.text(properties);
+            let at_path = present.values().find(|own| path.is_some() && disk::PATH.text(own) == path);
+            let was_replaced = at_path.or(present.get(name)).is_some_and(|own| !is_automatic(own));
+            let is_requested =
+                body.devices.get(name).is_some_and(|asked| disk::SOURCE.text(asked) != disk::SOURCE.text(properties));
+            if !was_replaced && !is_requested {
+                return Err(Error::Refused(format!(
+                    "{} would not get the data of storage volume {}/{}, as it has no copy of its own. Make a new copy of {}, \
+                     or copy the volume and name it with `--device {name},source=VOLUME`. `--device {name},type=none` \
+                     leaves it out",
+                    copy.name, original.pool, original.name, source.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Refreshes the volumes that `copy` got as copies of those of `source`, unless another instance uses them too.
 pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, wanted: &Source) -> Result<(), Error> {
     let view = call.latest();
@@ -279,11 +335,8 @@ pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, w
     }
     let originals = view.volumes_of(source);
     for own in view.volumes_of(copy) {
-        let volume::Origin::Copy(origin) = &own.origin else { continue };
-        let Some(original) = originals.iter().find(|original| original.id == origin.source) else { continue };
-        if own.created_at != copy.created_at || view.instances_with(own).any(|user| user.id != copy.id) {
-            continue;
-        }
+        let origin = refreshed_from(&view, copy, own);
+        let Some(original) = originals.iter().find(|original| Some(original.id) == origin) else { continue };
         let member = |volume: &CustomVolume| view.members.get(&volume.owner).map(|member| member.name.to_string());
         let body = basalt_types::volume::Post {
             name: own.name.to_string(),

@@ -36,6 +36,9 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
         return Err(Error::invalid("source.source", "an instance cannot be refreshed from itself"));
     }
     readable(&call, &source, point.is_none())?;
+    if point.is_none() {
+        copy_volumes::check_refresh(&call.view, &source, &target, &body)?;
+    }
     let alone = point.is_some() || body.source.instance_only || body.source.container_only;
     let (snapshots, obsolete) = if alone {
         Default::default()
