@@ -150,7 +150,9 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     let key = &keys::project::RESTRICTED_BACKUPS;
     if project.is_some_and(|project| restriction::blocks(project, key)) {
         let project = owner.project().as_str();
-        return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow backups")));
+        return Err(Error::Forbidden(format!(
+            "{key}: project {project:?} does not allow backups: an administrator can set {key}=allow"
+        )));
     }
     refuse(wait::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;
