@@ -11,8 +11,8 @@ pub mod root_disk;
 mod saved_memory;
 mod standby_gaps;
 pub mod taken_port;
-pub mod unfulfilled;
 pub mod unenforced;
+pub mod unfulfilled;
 pub(crate) mod unsupported;
 pub mod vm;
 
