@@ -240,7 +240,7 @@ fn user(hosts: &Path) -> String {
             dir.as_os_str().is_empty() || dir.metadata().is_ok_and(|meta| meta.permissions().mode() & 0o001 != 0)
         });
         let known = |name: &&str| matches!(User::from_name(name), Ok(Some(_)));
-        let unprivileged = ["dnsmasq", "nobody"].into_iter().find(known);
-        unprivileged.filter(|_| reachable).unwrap_or("root").to_owned()
+        let unprivileged = if reachable { ["dnsmasq", "nobody"].into_iter().find(known) } else { None };
+        unprivileged.unwrap_or("root").to_owned()
     })
 }

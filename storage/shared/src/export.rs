@@ -268,7 +268,8 @@ fn pid_option(directory: &Path) -> String {
 }
 
 fn is_daemon(directory: &Path, pid: u32) -> bool {
-    let (line, own) = (fs::read(format!("/proc/{pid}/cmdline")), pid_option(directory));
+    let line = fs::read(format!("/proc/{pid}/cmdline"));
+    let own = pid_option(directory);
     line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|argument| argument == own.as_bytes()))
 }
 

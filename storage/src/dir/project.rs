@@ -30,7 +30,8 @@ impl Projects {
     /// nothing of another one can be moved to a directory that hands on its own.
     pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
         block_in_place(|| {
-            let (directory, device) = (File::open(base)?, std::fs::metadata(base)?.dev());
+            let directory = File::open(base)?;
+            let device = std::fs::metadata(base)?.dev();
             let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
             if !is_limited(&mounts, (major(device), minor(device))) || call::project(&directory)? != 0 {
                 return Ok(None);

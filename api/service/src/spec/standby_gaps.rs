@@ -5,7 +5,8 @@ use basalt_model::instance::{Instance, Spec};
 
 /// Returns the gaps that a spec opens in the protection of an instance, or of those that share its storage volumes.
 pub(super) fn gaps(state: &ClusterState, spec: &Spec, present: &Instance) -> Vec<String> {
-    let (mut after, changed) = (state.clone(), Instance { spec: spec.clone(), ..present.clone() });
+    let mut after = state.clone();
+    let changed = Instance { spec: spec.clone(), ..present.clone() };
     after.instances.insert(changed.id, changed.clone());
     let mut gaps = Vec::new();
     for instance in after.group_of(&changed).instances.into_iter().filter(|i| i.project == present.project) {

@@ -130,8 +130,9 @@ fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -
     let network = view.network_on(&instance.project, nic);
     let network = network.filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
     let link = std::path::Path::new("/sys/class/net").join(tap);
-    let present = fs::read_to_string(link.join("mtu")).ok().filter(|_| fs::exists(link.join("master")));
-    let (present, own) = (present.as_deref().map(str::trim), network.text(bridge::BRIDGE_MTU.name()));
+    let present = if fs::exists(link.join("master")) { fs::read_to_string(link.join("mtu")).ok() } else { None };
+    let present = present.as_deref().map(str::trim);
+    let own = network.text(bridge::BRIDGE_MTU.name());
     // The bridge may have spanned the cluster when the VM started.
     let mtu = if network.spans() { present.or(own) } else { present.filter(|_| present == own) }?;
     mtu.parse().ok().filter(|mtu| *mtu != USUAL)

@@ -114,8 +114,11 @@ impl Drive {
             let kind = statfs(path)?.filesystem_type();
             let direct = block || kind == EXT4_SUPER_MAGIC || kind == XFS_SUPER_MAGIC;
             let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { found.len() };
-            let (name, path) = (name.to_owned(), path.to_owned());
-            let (medium, limits, io) = (Medium::default(), DiskLimits::default(), DiskIo::default());
+            let name = name.to_owned();
+            let path = path.to_owned();
+            let medium = Medium::default();
+            let limits = DiskLimits::default();
+            let io = DiskIo::default();
             Ok(Drive { name, path, readonly, block, direct, size, medium, limits, io })
         })
     }

@@ -52,8 +52,10 @@ impl KnownTree {
     /// Opens a state, to compare another one with it.
     pub(super) fn open(state: &State, now: &State) -> io::Result<Self> {
         block_in_place(|| {
-            let (tree, disk) = (Tree::open(state.view.volume())?, disk::image(&state.view)?);
-            let (ids, settled) = (Unshift::of(state.view.shifted()), settled(state).min(settled(now)));
+            let tree = Tree::open(state.view.volume())?;
+            let disk = disk::image(&state.view)?;
+            let ids = Unshift::of(state.view.shifted());
+            let settled = settled(state).min(settled(now));
             Ok(KnownTree { tree, ids, disk, settled, _state: state.clone() })
         })
     }
