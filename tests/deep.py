@@ -33,7 +33,7 @@ SELECTION = ["--workspace", "--profile", "deep", "--run-ignored", "only", "--car
 LIMIT_MINUTES = 20
 PAGES_LOCK = threading.Lock()
 HEADER = "| part | covers | last passed | commit | minutes | last run |\n|---|---|---|---|---|---|\n"
-MANUAL_HEADER = "| feature | runs on | parts | result |\n|---|---|---|---|\n"
+MANUAL_HEADER = "| feature | tested on |\n|---|---|\n"
 
 
 @dataclass
@@ -78,13 +78,11 @@ def read_records() -> dict[str, Record]:
     return {row[0]: Record(*row[2:]) for row in cells if row}
 
 
-def summary(records: list[Record]) -> str:
-    """The result of several parts is that of the worst, or else of the oldest."""
-    if any(record.last_run.endswith("failed") for record in records):
-        return "**failed**"
-    if any(record.date == "never" for record in records):
-        return "**untested**"
-    return f"passed {min(record.date for record in records)}"
+def tested_on(environment: str, records: list[Record]) -> str:
+    """The manual names an environment only if all parts of the feature have passed, and none has failed since."""
+    if any(record.date == "never" or record.last_run.endswith("failed") for record in records):
+        return "**not verified**"
+    return environment
 
 
 def render(parts: list[Part], records: dict[str, Record]) -> dict[Path, str]:
@@ -92,8 +90,8 @@ def render(parts: list[Part], records: dict[str, Record]) -> dict[Path, str]:
     known = {part.name: records.get(part.name, Record()) for part in parts}
     by_part = [[f"`{part.name}`", ", ".join(part.covers), *astuple(known[part.name])] for part in parts]
     by_feature = [
-        [feature, runs_on, f"`{pattern}`", summary([known[name] for name in fnmatch.filter(known, pattern)])]
-        for feature, runs_on, pattern in CONFIG["tested"]
+        [feature, tested_on(environment, [known[name] for name in fnmatch.filter(known, pattern)])]
+        for feature, environment, pattern in CONFIG["tested"]
     ]
     return {
         page: page.read_text().partition(header)[0] + header + "".join(f"| {' | '.join(row)} |\n" for row in rows)
