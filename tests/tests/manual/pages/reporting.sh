@@ -1,0 +1,2 @@
+# shellcheck shell=bash
+page 'basalt version'
