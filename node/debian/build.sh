@@ -29,7 +29,7 @@ cp -r node/debian "$source"
 cp "$programs"/{basalt,basaltd,basalt-image,basalt-vmm} "$source/bin"
 cp -r "$console" "$source/web"
 cp --parents README.md {node,tests,ansible}/docs/*.md node/docs/*.png LICENSE \
-    {ansible,ansible/roles/*,migration,node/vmm,storage,tests}/README.md ansible/roles/monitoring/files/* "$source/doc"
+    {ansible,ansible/roles/*,migration,node/vmm,raft,storage,tests}/README.md ansible/roles/monitoring/files/* "$source/doc"
 # Debian Policy 12.7 gives release notes this name.
 cp node/docs/changelog.md "$source/NEWS"
 cat >"$source/debian/changelog" <<END

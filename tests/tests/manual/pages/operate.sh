@@ -1,3 +1,2 @@
 # shellcheck shell=bash
-cluster 2
-page 'basalt cluster set'
+page 'basalt doctor' retry

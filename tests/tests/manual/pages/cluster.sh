@@ -1,0 +1,4 @@
+# shellcheck shell=bash
+cluster 2
+page 'basalt cluster list'
+page 'basalt cluster set'
