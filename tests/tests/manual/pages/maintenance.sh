@@ -29,4 +29,5 @@ retry basalt exec web -- true
 basalt storage volume create default data --target node3
 
 on node1
+page 'basalt cluster evacuate node3  '
 page 'basalt cluster evacuate'
