@@ -3,6 +3,7 @@ cluster 2
 allow openssl
 basalt storage create fast dir
 launch web
+page 'basalt info web'
 page 'basalt history web'
 replace 192.0.2.11 192.0.2.1
 page 'openssl req'
