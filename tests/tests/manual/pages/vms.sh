@@ -6,5 +6,3 @@ replace limits.cpu=2 limits.cpu=1
 page 'basalt launch'
 page 'basalt exec' RETRY_SECONDS=240 retry
 page 'basalt console' typing Ctrl-A '\001q'
-page 'basalt config set v1 limits.cpu'
-page 'basalt stop'
