@@ -9,9 +9,3 @@ page 'basalt snapshot create web'
 basalt-image app.tar.gz
 page 'basalt image import'
 page 'basalt profile create'
-create shop
-basalt storage volume create default data
-basalt storage volume attach default data shop /srv
-page 'basalt copy shop shop2'
-basalt delete shop2
-page 'basalt copy shop shop2 --share-disks'

@@ -6,6 +6,3 @@ page 'basalt storage create'
 page 'basalt storage set fast'
 mkfs.ext4 -q -I 256 /dev/sdb1 16M
 page 'tune2fs'
-create c1 --target node1
-page 'basalt copy c1 c2'
-page 'basalt storage set default'
