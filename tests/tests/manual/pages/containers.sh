@@ -1,4 +1,4 @@
 # shellcheck shell=bash
+page 'basalt launch'
 mkdir -p /home/me
-launch c1
 page 'basalt config set c1 raw.idmap'
