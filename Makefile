@@ -129,6 +129,7 @@ lints: toolchain web-tools
 	$(CARGO) fmt --all --check
 	tests/lint.sh $(TARGET)
 	cd api/web && npm run --silent check
+	tests/bench/summary.py check
 	@tests/deep.py stale
 
 # With SKIP=1, the tests that need Node.js are skipped without it.
@@ -163,9 +164,10 @@ compat: rust-toolchain ## writes the results of the last tests into the table of
 sim: rust-toolchain ## the simulation alone; SEED=n replays one seed
 	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) nextest run $(ALL) --lib --no-capture -E 'package(basalt-sim)'
 
-bench: toolchain ## measures Basalt beside bare LXC, etcd and Incus, and writes node/docs/bench.md; ONLY=raft,front takes some parts (root)
+bench: toolchain ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs/bench.md; ONLY=raft,front takes some parts (root)
 	tests/packages.sh run build ovn bench
 	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true
 	@tests/progress.sh 17 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
-	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY)
+	@# The parts that have succeeded are written even if another one fails.
+	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY); status=$$?; tests/bench/summary.py write && exit $$status

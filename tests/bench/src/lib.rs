@@ -1,7 +1,7 @@
 //! The parts of `make bench`.
 //!
 //! Each part measures Basalt and what it is compared with in the same run, and replaces its own table in
-//! `node/docs/bench.md`. That page also has the rules of measuring. Clusters come from the testbed of `basalt-tests`;
+//! `tests/docs/bench.md`. That page also has the rules of measuring. Clusters come from the testbed of `basalt-tests`;
 //! parts that measure one component link its crate.
 
 // The ban on host commands outside the command runner is for the product.

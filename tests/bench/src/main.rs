@@ -1,5 +1,5 @@
 //! `make bench`: compares Basalt with bare LXC, etcd and Incus on this host. Its argument is a comma-separated list of
-//! parts. The parts, the methodology and the current figures are in `node/docs/bench.md`.
+//! parts. The parts, the methodology and the current figures are in `tests/docs/bench.md`.
 
 use std::process::ExitCode;
 

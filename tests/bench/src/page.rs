@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use super::report::Row;
 
 /// Relative to the top of the repository.
-pub(super) const PATH: &str = "node/docs/bench.md";
+pub(super) const PATH: &str = "tests/docs/bench.md";
 
 /// Replaces the table of one part in the file. `run` says how, when and where it was measured.
 pub(super) fn write(file: &Path, part: &str, run: &str, rows: &[Row]) -> Result<()> {

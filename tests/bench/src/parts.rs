@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_page_describes_each_part_and_has_a_place_for_it() {
-        let page = include_str!("../../../node/docs/bench.md");
+        let page = include_str!("../../docs/bench.md");
         for (name, _) in PARTS {
             assert!(
                 page.contains(&format!("| `{name}` |")) && page.contains(&format!("<!-- begin {name} -->")),

@@ -1,6 +1,5 @@
 //! What a reader needs to know about a run: date, commit, hardware, and the versions of the peers.
 
-use super::page;
 use basalt_tests::host;
 
 const PEERS: [(&str, &str); 6] = [
@@ -21,9 +20,9 @@ pub(super) fn describe(command: &str) -> String {
 
 fn commit() -> String {
     let Some(id) = host::try_run(&["git", "rev-parse", "--short", "HEAD"]) else { return "unknown commit".into() };
-    // An earlier run may have changed the page.
-    let but_page = format!(":(top,exclude){}", page::PATH);
-    let changes = host::try_run(&["git", "status", "--porcelain", "--untracked-files=no", "--", ":/", &but_page]);
+    // An earlier run may have changed the pages with figures.
+    let but_pages = ":(top,exclude)*.md";
+    let changes = host::try_run(&["git", "status", "--porcelain", "--untracked-files=no", "--", ":/", but_pages]);
     format!("commit {}{}", id.trim(), if changes.is_some_and(|c| c.is_empty()) { "" } else { " with changes" })
 }
 
