@@ -6,5 +6,5 @@ prints front basalt config get web user.role
 page 'curl -s --unix-socket'
 jq -e '.paths["/1.0/instances"].get["x-need"] == "view"' openapi.json
 page 'operation='
-page 'basalt query "$operation' prints '"status_code": 200'
+page 'basalt query "' prints '"status_code": 200'
 prints RUNNING basalt list
