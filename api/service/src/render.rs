@@ -60,7 +60,7 @@ fn last_used(at: Timestamp) -> String {
 }
 
 /// Keys that LXD or Incus refuse. Their clients send all that they see when they move an instance there, or refresh a copy.
-const OURS: [&str; 10] = [
+const OURS: [&str; 11] = [
     keys::instance::VOLATILE_CLOUD_INIT_SEED.name(),
     keys::instance::VOLATILE_IDMAP_SIZE.name(),
     keys::instance::VOLATILE_LAST_STATE_MEMORY.name(),
@@ -70,6 +70,7 @@ const OURS: [&str; 10] = [
     keys::instance::VOLATILE_UUID_GENERATION.name(),
     keys::instance::VOLATILE_VM_CPU.name(),
     keys::instance::VOLATILE_VM_DEFINITION.name(),
+    keys::instance::VOLATILE_VM_MIGRATES_PAUSED.name(),
     keys::instance::VOLATILE_VOLUME_NOTES.name(),
 ];
 

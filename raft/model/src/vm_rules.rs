@@ -4,8 +4,18 @@
 use crate::ClusterState;
 use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
 use crate::instance::{Config, Instance, Kind};
-use crate::keys::instance::{LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_SECUREBOOT};
+use crate::keys::instance::{
+    LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_SECUREBOOT, VOLATILE_VM_MIGRATES_PAUSED,
+};
 use crate::microvm::{self, Fault};
+
+/// Why a VM whose vsock is provided by a program cannot be migrated while it is paused.
+pub const VSOCK_NEEDS_RUNNING_GUEST: &str = "only a running guest can release the device of vhost-device-vsock";
+
+/// Returns the refusal to move a paused VM that cannot be migrated because of `obstacle`.
+pub fn paused_refusal(obstacle: &str) -> String {
+    format!("it is paused, and a move would discard its memory ({obstacle}): resume or stop it first")
+}
 
 /// Returns the keys that contradict another key.
 pub fn key_conflicts(config: &Config) -> Vec<Fault> {
@@ -52,6 +62,19 @@ impl UnsavableDevice {
 }
 
 impl ClusterState {
+    /// Returns why a paused VM must stay on its member; `None` for other instances. Plans and moves both decide by this.
+    pub fn paused_migration_blocker(&self, instance: &Instance) -> Option<String> {
+        if !self.can_move_paused(instance) {
+            return None;
+        }
+        let obstacle = match VOLATILE_VM_MIGRATES_PAUSED.of(&instance.spec.config) {
+            Some(true) => self.live_migration_blocker(instance)?,
+            Some(false) => VSOCK_NEEDS_RUNNING_GUEST.to_owned(),
+            None => "it was paused before the cluster was upgraded".to_owned(),
+        };
+        Some(paused_refusal(&obstacle))
+    }
+
     /// Returns why a VM cannot be migrated live. This is for plans: the migration itself checks the hardware that the
     /// VM was started with, which only its member knows.
     pub fn live_migration_blocker(&self, instance: &Instance) -> Option<String> {

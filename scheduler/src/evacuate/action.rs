@@ -3,6 +3,7 @@
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::target::Target;
+use basalt_model::vm_rules::paused_refusal;
 use basalt_model::{ClusterState, NodeId, keys};
 
 use crate::{Request, filter};
@@ -56,8 +57,8 @@ pub(super) fn action<T>(
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
 pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
     if view.can_move_paused(instance) && runs_on(view, instance) {
-        let volume = || view.volume_that_stops(instance, (&instance.project, &instance.spec));
-        return view.live_migration_blocker(instance).or_else(volume).map(|why| paused_because(&why));
+        let volume = view.volume_that_stops(instance, (&instance.project, &instance.spec));
+        return view.paused_migration_blocker(instance).or_else(|| volume.as_deref().map(paused_refusal));
     }
     let is_paused = |candidate: &&Instance| {
         if candidate.settled() {
@@ -72,10 +73,6 @@ pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String>
     } else {
         format!("it shares a storage volume with instance {}, which is paused: resume or stop that first", paused.name)
     })
-}
-
-fn paused_because(obstacle: &str) -> String {
-    format!("it is paused, and a move would discard its memory ({obstacle}): resume or stop it first")
 }
 
 /// Returns what the instance needs of another member.
@@ -121,7 +118,7 @@ pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: No
         && let Some(member) = view.members.get(&origin)
         && let Err(why) = filter::resumes(member, &Request::of(view, instance).live(view, instance, false))
     {
-        return Some(paused_because(&format!("{}: {why}", member.name)));
+        return Some(paused_refusal(&format!("{}: {why}", member.name)));
     }
     let group = view.group_of(instance);
     if !group.is_shared() {

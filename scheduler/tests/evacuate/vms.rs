@@ -7,7 +7,7 @@ use basalt_model::evacuation::{Mode, Task};
 use basalt_model::instance::Phase;
 use basalt_model::level::LEVEL_10;
 use basalt_model::testing;
-use basalt_scheduler::{Guest, forecast};
+use basalt_scheduler::{Guest, forecast, forecast_return};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, World, no};
@@ -64,6 +64,32 @@ fn a_paused_vm_that_cannot_migrate_is_never_stopped() {
         world.0.instances.get_mut(&id).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
     };
     stays("vm", add_tpm, "device tpm is a TPM");
+}
+
+#[test]
+fn a_paused_vm_that_its_member_cannot_send_is_skipped_as_planned() {
+    for (migrates, reason) in [(Some(false), "vhost-device-vsock"), (None, "before the cluster was upgraded")] {
+        for task in [Task::Evacuate(Mode::Own), Task::Restore] {
+            let mut world = World::new();
+            let id = world.add_vm("vm", 1, no());
+            if task == Task::Restore {
+                world.order(1, Task::Evacuate(Mode::Own));
+                world.work();
+            }
+            world.pause(id);
+            world.report_paused_migration(id, migrates);
+            let owner = paused_on(&world, "vm");
+            let planned = match task {
+                Task::Evacuate(mode) => forecast(&world.0, &Idle, NodeId(1), mode).remove(0),
+                Task::Restore => forecast_return(&world.0, NodeId(1)).remove(0),
+            };
+            assert!(planned.to.is_none() && planned.why.as_ref().unwrap().contains(reason), "{planned:?}");
+            world.order(1, task);
+            world.work();
+            assert_eq!(paused_on(&world, "vm"), owner);
+            assert_eq!(world.failed("vm"), planned.why.as_deref());
+        }
+    }
 }
 
 #[test]

@@ -100,7 +100,15 @@ impl World {
     pub(crate) fn pause(&mut self, id: InstanceId) {
         let (intent, stop, at) = (Intent::Frozen, StopMode::default(), Timestamp(self.1));
         self.ok(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }));
+        self.report_paused_migration(id, Some(true));
         self.report(id, Phase::Frozen);
+    }
+
+    /// Records what the owner finds when it pauses a guest.
+    pub(crate) fn report_paused_migration(&mut self, id: InstanceId, migrates: Option<bool>) {
+        let (_, epoch) = self.0.instances.get(&id).unwrap().placement.owner().unwrap();
+        let set = [("volatile.vm.migrates_paused".to_owned(), migrates.map(|value| value.to_string()))].into();
+        self.ok(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set }));
     }
 
     pub(crate) fn get(&self, name: &str) -> &Instance {

@@ -101,6 +101,11 @@ fn a_paused_vm_is_migrated_paused() {
     first.basalt(&["pause", "v1"]).unwrap();
     let refusal = format!("{:#}", first.basalt(&["move", "v1", "--target", &second.name]).unwrap_err());
     assert!(refusal.contains("vhost-device-vsock") && refusal.contains("resume or stop it first"), "{refusal}");
+    for command in [format!("move v1 --target {}", second.name), format!("cluster evacuate {}", first.name)] {
+        let words: Vec<&str> = command.split(' ').chain(["--plan"]).collect();
+        let plan = String::from_utf8(first.basalt_raw(&words).unwrap().stdout).unwrap();
+        assert!(plan.contains("vhost-device-vsock") && !plan.contains("stays paused"), "{command}: {plan}");
+    }
     assert_paused_on(first);
 
     // Members on one kernel cannot use its vsock for a migration, so they continue without any.

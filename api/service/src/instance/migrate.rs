@@ -94,6 +94,7 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         _ if !instance.runs() => Guest::Down,
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
         Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
+        None if let Some(why) = view.paused_migration_blocker(instance) => Guest::Stops(why),
         None if view.can_move_unstopped(instance) => {
             view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
         }
@@ -326,6 +327,7 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
     }
     spec::check_effect(&call.view, project, &spec, Some(instance))?;
+    spec::unfulfilled::check_failover(&call.view, project, &spec, Some(instance))?;
     spec::complete(&call.view, project, spec, Some(present))
 }
 

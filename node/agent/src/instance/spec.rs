@@ -16,6 +16,7 @@ use basalt_driver::{Guest, GuestSpec, GuestStatus, Limits};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Config, Instance, Kind, Memory};
 use basalt_model::keys::{Family, instance as keys};
+use basalt_model::level::LEVEL_11;
 use basalt_model::limit::{Allowance, Cpu};
 use basalt_model::{Command, InstanceId, StateView};
 use basalt_pools::layout;
@@ -227,6 +228,23 @@ pub(super) async fn report_hardware(
         (keys::VOLATILE_VM_DEFINITION.to_string(), Some(keys::vm_definition(&kept, version))),
         (keys::VOLATILE_VM_CPU.to_string(), cpu.map(|cpu| cpu.to_string())),
     ]);
+    set.retain(|key, value| instance.spec.config.get(key) != value.as_ref());
+    record(ctx, wanted, set).await
+}
+
+/// Records whether a VM that is about to be paused can be migrated in that state, so that plans know it.
+pub(super) async fn report_paused_migration(
+    ctx: &Context,
+    view: &StateView,
+    wanted: &Desired,
+    instance: &Instance,
+) -> Result<(), StepError> {
+    if instance.spec.kind != Kind::VirtualMachine || view.feature_level < LEVEL_11 {
+        return Ok(());
+    }
+    let Some(engine) = ctx.drivers.of(instance).and_then(|driver| driver.migratable()) else { return Ok(()) };
+    let migrates = engine.check_paused(instance.id).await.is_ok();
+    let mut set = BTreeMap::from([(keys::VOLATILE_VM_MIGRATES_PAUSED.to_string(), Some(migrates.to_string()))]);
     set.retain(|key, value| instance.spec.config.get(key) != value.as_ref());
     record(ctx, wanted, set).await
 }

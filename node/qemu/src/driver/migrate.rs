@@ -31,6 +31,7 @@ use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Lines, Migratable, Sending};
 use basalt_model::InstanceId;
 use basalt_model::cpu::CpuModel;
+use basalt_model::vm_rules::{VSOCK_NEEDS_RUNNING_GUEST, paused_refusal};
 use basalt_runtime::{Task, spawn};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -276,11 +277,7 @@ impl Migratable for QemuDriver {
 
     async fn check_paused(&self, id: InstanceId) -> Result<(), Error> {
         if vsock::has_program(self.directory(id).path()) {
-            return Err(Error::Unsupported(
-                "it is paused, and only a running guest can release the device of vhost-device-vsock for a migration: \
-                 resume or stop it first"
-                    .into(),
-            ));
+            return Err(Error::Unsupported(paused_refusal(VSOCK_NEEDS_RUNNING_GUEST)));
         }
         Ok(())
     }

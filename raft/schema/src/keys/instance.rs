@@ -279,6 +279,8 @@ table! {
     VOLATILE_VM_DEFINITION: OptionalKey<String> = "volatile.vm.definition", TEXT, "",
         "Pinned machine type, which not every QEMU release supports, and the hardware.version that it belongs \
          to.", live, only(VirtualMachine);
+    VOLATILE_VM_MIGRATES_PAUSED: OptionalKey<bool> = "volatile.vm.migrates_paused", text(), "",
+        "Whether the VM could be migrated without being resumed, when it was last paused.", live, only(VirtualMachine);
     VOLATILE_VOLUME_NOTES: OptionalKey<String> = "volatile.volume.notes", TEXT, "",
         "The description and user keys of the root volume, as `basalt storage volume` sets them.", live;
     VOLATILE_VSOCK_ID: OptionalKey<u64> = "volatile.vsock_id", text(), "",

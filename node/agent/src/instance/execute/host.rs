@@ -64,7 +64,10 @@ pub(super) async fn perform(
             }
             Ok(())
         }
-        HostStep::Pause => Ok(driver(ctx, instance)?.pause(wanted.id).await?),
+        HostStep::Pause => {
+            spec::report_paused_migration(ctx, view, wanted, instance).await?;
+            Ok(driver(ctx, instance)?.pause(wanted.id).await?)
+        }
         HostStep::Resume => {
             match driver(ctx, instance)?.resume(wanted.id).await {
                 // Only its move has paused it, so its user would not think of resuming it.
@@ -148,6 +151,11 @@ async fn take_snapshot(
     let (ctx, migration) = (&agent.ctx, agent.for_migration());
     volume::check_reserve(ctx, Volume::root(view, instance), snapshot).await?;
     let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
+    for (id, snapshot) in &group {
+        if let Some(attached) = view.volume(*id) {
+            volume::check_reserve(ctx, attached, *snapshot).await?;
+        }
+    }
     let is_copied = instance.spec.kind == Kind::Container
         && Volume::root(view, instance).pool().is_some_and(|pool| pool.kind == PoolKind::Dir);
     if !group.is_empty() || is_copied {
