@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use axum::extract::ws::WebSocket;
 use basalt_model::{PoolName, SnapshotId, Timestamp, VolumeId};
 use basalt_types::backup_file::Config;
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::error::PortError;
@@ -84,6 +85,8 @@ pub trait Incoming: Send {
     fn snapshots(&self) -> &[Offered];
     /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus has neither.
     fn keeps_hard_links(&self) -> bool;
+    /// Makes the transfer fail if the pool cannot store an attribute, because the original is about to be deleted.
+    fn mark_as_move(&mut self);
     /// Asks for the snapshots of these names. `refresh` says that there is an earlier copy here. Returns their
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
@@ -97,6 +100,9 @@ pub trait Incoming: Send {
 /// Takes progress texts for as long as a transfer lasts.
 pub type ProgressSink = dyn Fn(String) + Send + Sync;
 
+/// Records what a copy lacks. The transfer continues only if that succeeds.
+pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(), PortError>> + Send + Sync);
+
 /// Copies between servers. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Migrations: Send + Sync {
@@ -109,7 +115,7 @@ pub trait Migrations: Send + Sync {
         way: Transport,
         payload: Payload,
         notify: Notify<'_>,
-        omits: Notify<'_>,
+        omits: OmissionSink<'_>,
     ) -> Result<(), PortError>;
     /// Waits for another server that sends something, and for what it says of it.
     async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;

@@ -1,88 +1,107 @@
 //! Keeps a client from deleting an original right after another server has received an incomplete copy of it.
 //!
 //! `lxc move` and `incus move` make the requests of a copy, and then delete the source. So the first deletion that follows
-//! such a copy is refused, and the second one is carried out. The notes are in memory, like the operation of the copy: the
-//! owner has the omission, and the member that the client talks to knows that it has to ask the owner.
+//! such a copy is refused, and the second one is carried out. The omission is recorded as a warning with the ID of the
+//! volume, so that every member knows it, also after a restart. The warning is open while the transfer runs, because the
+//! target may report its end first, and is resolved when the transfer ends.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
-use basalt_model::{ClusterState, VolumeId};
-use tokio::time::Instant;
+use basalt_model::command::WarningCommand;
+use basalt_model::warning::{Cause, Kind, Status, Warning};
+use basalt_model::{Command, Timestamp, VolumeId, WarningId};
+use basalt_port::{PortError, clock};
+
+use crate::call::Call;
+use crate::context::TaskContext;
+use crate::error::Error;
 
 /// Time after a transfer in which a deletion counts as the end of a move. The other server may still be busy with the copy.
-const MOVE_WINDOW: Duration = Duration::from_secs(600);
+const MOVE_WINDOW_SECS: u64 = 600;
 
-/// Transfers to other servers that this member has taken part in.
-#[derive(Debug, Default)]
-pub(crate) struct IncompleteCopies(Mutex<Notes>);
-
-#[derive(Debug, Default)]
-struct Notes {
-    /// Volumes whose transfer a client has requested here.
-    requested: BTreeSet<VolumeId>,
-    omissions: BTreeMap<VolumeId, Omission>,
+/// Records that the copy of a volume lacks `what`.
+///
+/// # Errors
+/// The cluster has not stored it, so the transfer must not complete.
+pub(crate) async fn record(tasks: Arc<TaskContext>, volume: VolumeId, what: String) -> Result<(), PortError> {
+    raise(&tasks, volume, &what).await.map_err(|error| {
+        PortError::Unavailable(format!(
+            "the copy would lack {what}, and the original cannot be protected from the deletion that ends a move: {error}"
+        ))
+    })
 }
 
-#[derive(Debug)]
-struct Omission {
-    what: String,
-    /// `None` while the transfer runs: the target may report its end first.
-    sent_at: Option<Instant>,
+async fn raise(tasks: &TaskContext, volume: VolumeId, what: &str) -> Result<(), Error> {
+    let view = tasks.view();
+    let id = WarningId(volume.0);
+    let volume = view.volume(volume).ok_or_else(|| Error::NotFound("Storage volume".into()))?;
+    let cause = Cause {
+        kind: Kind::IncompleteCopy,
+        project: Some(volume.project().clone()),
+        entity: volume.path(),
+        node: volume.owner().map(|(owner, _)| owner),
+    };
+    // The volume had another name or member at an earlier copy, or another volume had its name.
+    let is_outdated = |warning: &&Warning| (warning.id == id) != (warning.cause == cause);
+    let outdated: Vec<WarningId> = view.warnings.values().filter(is_outdated).map(|warning| warning.id).collect();
+    for outdated_id in outdated {
+        tasks.propose(Command::Warning(WarningCommand::Remove(outdated_id))).await?;
+    }
+    let message = format!("the copy that was sent to LXD or Incus lacks {what}");
+    tasks.propose(Command::Warning(WarningCommand::Raise { id, cause, message, at: clock::now() })).await?;
+    Ok(())
 }
 
-impl IncompleteCopies {
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Records the end of an incomplete transfer.
+pub(crate) async fn record_end(tasks: &TaskContext, volume: VolumeId) {
+    let resolve = WarningCommand::Resolve { id: WarningId(volume.0), at: clock::now() };
+    // A refused deletion may have removed the warning already. Otherwise it stays open, which only extends the protection.
+    let _ = tasks.propose(Command::Warning(resolve)).await;
+}
 
-    /// Notes that a client asks this member to send a volume, which may belong to another member.
-    pub(crate) fn note_request(&self, state: &ClusterState, volume: VolumeId) {
-        let mut notes = self.notes();
-        notes.requested.retain(|id| state.volume(*id).is_some());
-        notes.omissions.retain(|id, _| state.volume(*id).is_some());
-        notes.requested.insert(volume);
+/// Checks the deletion of an instance or a storage volume.
+///
+/// # Errors
+/// It is the first one after an incomplete copy.
+pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
+    let Some(volume) = call.view.volume(id) else { return Ok(()) };
+    let Some(warning) = call.view.warnings.get(&WarningId(id.0)) else { return Ok(()) };
+    if !is_recent(warning, clock::now()) {
+        return Ok(());
     }
+    let refusal = format!(
+        "{volume} was not deleted: {}. `basalt move` of a container and `basalt storage volume move` keep hard links and \
+         ACLs. If the copy is good enough, delete the original again",
+        warning.message
+    );
+    // If this fails, the next deletion is refused, too. An error without the reason would invite a blind retry.
+    let _ = call.tasks.propose(Command::Warning(WarningCommand::Remove(warning.id))).await;
+    Err(Error::Refused(refusal))
+}
 
-    pub(crate) fn note_omission(&self, volume: VolumeId, what: String) {
-        self.notes().omissions.insert(volume, Omission { what, sent_at: None });
-    }
-
-    /// Notes the end of a transfer, and returns what it has left out.
-    pub(crate) fn note_end(&self, volume: VolumeId) -> Option<String> {
-        let mut notes = self.notes();
-        let omission = notes.omissions.get_mut(&volume).filter(|omission| omission.sent_at.is_none())?;
-        omission.sent_at = Some(Instant::now());
-        Some(omission.what.clone())
-    }
-
-    pub(crate) fn was_requested(&self, volume: VolumeId) -> bool {
-        self.notes().requested.contains(&volume)
-    }
-
-    pub(crate) fn take_recent(&self, volume: VolumeId) -> Option<String> {
-        let omission = self.notes().omissions.remove(&volume)?;
-        omission.sent_at.is_none_or(|at| at.elapsed() < MOVE_WINDOW).then_some(omission.what)
-    }
+fn is_recent(warning: &Warning, now: Timestamp) -> bool {
+    warning.status != Status::Resolved || now < warning.last_seen.plus_secs(MOVE_WINDOW_SECS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn an_omission_counts_during_its_transfer_and_shortly_afterwards() {
-        let copies = IncompleteCopies::default();
-        let volume = VolumeId(uuid::Uuid::nil());
-        copies.note_omission(volume, "ACLs".into());
-        tokio::time::advance(MOVE_WINDOW).await;
-        assert_eq!(copies.take_recent(volume).as_deref(), Some("ACLs"));
-
-        copies.note_omission(volume, "ACLs".into());
-        assert_eq!(copies.note_end(volume).as_deref(), Some("ACLs"));
-        tokio::time::advance(MOVE_WINDOW).await;
-        assert_eq!(copies.note_end(volume), None, "a later transfer was complete");
-        assert_eq!(copies.take_recent(volume), None);
+    #[test]
+    fn an_omission_counts_during_its_transfer_and_shortly_afterwards() {
+        let at = Timestamp(1);
+        let open = Warning {
+            id: WarningId(uuid::Uuid::nil()),
+            cause: Cause { kind: Kind::IncompleteCopy, project: None, entity: String::new(), node: None },
+            message: String::new(),
+            status: Status::New,
+            count: 1,
+            first_seen: at,
+            last_seen: at,
+        };
+        assert!(is_recent(&open, at.plus_secs(MOVE_WINDOW_SECS)));
+        let resolved = Warning { status: Status::Resolved, ..open };
+        assert!(is_recent(&resolved, at.plus_secs(MOVE_WINDOW_SECS - 1)));
+        assert!(!is_recent(&resolved, at.plus_secs(MOVE_WINDOW_SECS)));
     }
 }

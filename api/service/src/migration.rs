@@ -9,16 +9,22 @@
 
 pub(crate) mod receive;
 
-use basalt_model::{SnapshotName, Timestamp, VolumeId};
+use std::sync::OnceLock;
+
+use basalt_model::{ClusterState, SnapshotName, Timestamp};
 use basalt_port::PortError;
 use basalt_port::migration::{Incoming, Offered, Payload, Peer, ProgressSink, Transport};
+use basalt_port::remote::ServerPolicy;
 use basalt_types::operation::Class;
 use basalt_types::volume::Target;
+use futures_util::FutureExt;
 use serde_json::{Map, json};
+use uuid::Uuid;
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::identity::lease::Lease;
+use crate::incomplete_copies;
 use crate::operation::{Handle, New};
 use crate::outcome::Outcome;
 
@@ -40,15 +46,19 @@ fn peer(call: &Call, field: &str, target: Target) -> Result<Peer, Error> {
         let found = secrets.remove(name).filter(|secret| !secret.is_empty());
         found.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
     };
-    let peer = Peer {
-        operation,
-        certificate,
-        control: secret(CONTROL)?,
-        files: secret(FILES)?,
-        policy: call.server_policy()?,
-    };
+    // `lxc` copies a volume between members as if they were two servers. The connection has no client certificate, so it
+    // reaches only what the caller can reach itself: the websockets whose secrets it has.
+    let policy = if is_own_operation(&call.view, &operation) { ServerPolicy::default() } else { call.server_policy()? };
+    let peer = Peer { operation, certificate, control: secret(CONTROL)?, files: secret(FILES)?, policy };
     call.ports.migrations.check(&peer)?;
     Ok(peer)
+}
+
+/// Whether `url` is exactly that of an operation at the API address of a member of this cluster.
+fn is_own_operation(state: &ClusterState, url: &str) -> bool {
+    let parts = url.strip_prefix("https://").and_then(|rest| rest.split_once("/1.0/operations/"));
+    let Some((address, id)) = parts else { return false };
+    Uuid::parse_str(id).is_ok() && state.members.values().any(|member| member.announced.api_address == address)
 }
 
 /// Lets another server, or its client, connect to an operation that is about to start. Only the response has the secrets.
@@ -87,9 +97,16 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
         async move {
             let notify = reporter(&handle);
             let volume = payload.volume;
-            let omits = |what| call.incomplete_copies.note_omission(volume, what);
+            let omission = OnceLock::new();
+            let omits = |what: String| {
+                omission.get_or_init(|| what.clone());
+                incomplete_copies::record(call.tasks.clone(), volume, what).boxed()
+            };
             let sent = permitted(&lease, call.ports.migrations.send(way, payload, &*notify, &omits)).await;
-            let omission = call.incomplete_copies.note_end(volume);
+            let omission = omission.get();
+            if omission.is_some() {
+                incomplete_copies::record_end(&call.tasks, volume).await;
+            }
             sent?;
             Ok(Map::from_iter(omission.map(|what| ("warning".to_owned(), json!(format!("the copy lacks {what}"))))))
         }
@@ -162,27 +179,6 @@ pub(crate) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
     let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
     let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();
     SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
-}
-
-/// Checks the deletion of an instance or a storage volume.
-///
-/// # Errors
-/// It follows an incomplete copy, or only the owner knows.
-pub(crate) fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
-    let Some(volume) = call.view.volume(id) else { return Ok(()) };
-    if call.incomplete_copies.was_requested(id)
-        && let Some((owner, _)) = volume.owner()
-        && call.view.online(owner)
-    {
-        call.on(owner)?;
-    }
-    match call.incomplete_copies.take_recent(id) {
-        None => Ok(()),
-        Some(what) => Err(Error::Refused(format!(
-            "{volume} was not deleted: the copy that was just sent to LXD or Incus lacks {what}. For containers and \
-             volumes, `basalt move` keeps hard links and ACLs. If the copy is good enough, delete the original again"
-        ))),
-    }
 }
 
 #[cfg(test)]

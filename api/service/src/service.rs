@@ -19,7 +19,6 @@ use basalt_types::operation::Operation;
 
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::incomplete_copies::IncompleteCopies;
 use crate::members::Members;
 use crate::object_lock::Locks;
 use crate::operation::{Handle, New};
@@ -59,20 +58,12 @@ pub struct Service {
     pub ports: Ports,
     pub secrets: Secrets,
     pub locks: Locks,
-    pub(crate) incomplete_copies: IncompleteCopies,
     pub(crate) members: Box<dyn Members>,
 }
 
 impl Service {
     pub fn new(tasks: Arc<TaskContext>, ports: Ports, members: Box<dyn Members>) -> Arc<Self> {
-        Arc::new(Service {
-            tasks,
-            ports,
-            secrets: Secrets::default(),
-            locks: Locks::default(),
-            incomplete_copies: IncompleteCopies::default(),
-            members,
-        })
+        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default(), members })
     }
 
     /// Returns the state as this member knows it now.

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
-use basalt_port::migration::{Incoming, Migrations, Offered, Payload, PayloadKind, Peer, ProgressSink, Transport};
+use basalt_port::migration::{
+    Incoming, Migrations, Offered, OmissionSink, Payload, PayloadKind, Peer, ProgressSink, Transport,
+};
 use basalt_port::remote::Notify;
 use basalt_port::volumes::IncomingVolume;
 use basalt_port::{PortError, clock};
@@ -69,7 +71,10 @@ async fn connect(way: Transport) -> Result<(Link, Link), PortError> {
             Ok((Link::Served(Box::new(control)), Link::Served(Box::new(files))))
         }
         Transport::Dialled(peer) => {
-            let (socket, operation) = peer.operation.split_once(',').unwrap();
+            let (socket, operation) = peer
+                .operation
+                .split_once(',')
+                .ok_or_else(|| PortError::Invalid("is allowed, but is no socket".into()))?;
             let client = Client::new(socket.as_ref());
             Ok((dial(&client, operation, &peer.control).await?, dial(&client, operation, &peer.files).await?))
         }
@@ -109,7 +114,7 @@ impl Migrations for FakeMigrations {
         way: Transport,
         payload: Payload,
         notify: Notify<'_>,
-        omits: Notify<'_>,
+        omits: OmissionSink<'_>,
     ) -> Result<(), PortError> {
         let (mut control, mut files) = connect(way).await?;
         let offered = snapshots(&payload.config);
@@ -121,7 +126,7 @@ impl Migrations for FakeMigrations {
         }
         // A snapshot of this name makes the target an Incus server.
         if offered.iter().any(|(name, _)| name == "linked") {
-            omits("hard links".into());
+            omits("hard links".into()).await?;
         }
         files.send(serde_json::to_value(&payload.config).unwrap()).await?;
         for name in answer["names"].as_array().unwrap() {
@@ -167,6 +172,8 @@ impl Incoming for Transfer {
         // A snapshot of this name makes the source an Incus server.
         !self.offered.iter().any(|offered| offered.name == "incus")
     }
+
+    fn mark_as_move(&mut self) {}
 
     async fn choose(&mut self, names: &[String], _: bool) -> Result<Config, PortError> {
         self.names = names.to_vec();

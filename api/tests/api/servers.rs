@@ -6,7 +6,7 @@ use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::client::{Answer, Socket};
+use crate::client::{Answer, Client, Socket};
 use crate::world::World;
 
 const INSTANCES: &str = "/1.0/instances";
@@ -263,12 +263,13 @@ async fn another_server_brings_no_snapshots_that_the_project_blocks() {
     }
 }
 
-/// The stock clients end a move with this deletion. They talk to another member than the owner here.
+/// The stock clients end a move with this deletion. It goes to a member that has taken no part in the copy here.
 #[tokio::test]
 async fn the_deletion_after_an_incomplete_copy_is_refused_once() {
-    let near = World::of(2).await;
+    let near = World::of(3).await;
     let far = World::of(1).await;
     let source = near.client();
+    let bystander = Client::new(&near.nodes[2].socket);
     for (name, snapshot) in [("whole", "s0"), ("partial", "linked")] {
         near.create_on(name, false, "?target=node2").await;
         source.post(&format!("{VOLUMES}?target=node2"), json!({"name": name})).await.ok();
@@ -280,7 +281,7 @@ async fn the_deletion_after_an_incomplete_copy_is_refused_once() {
             assert!(sent.succeeded(), "{sent:?}");
             if name == "partial" {
                 assert_eq!(sent.metadata.unwrap()["warning"], "the copy lacks hard links");
-                let refused = source.delete(&url).await.error(400);
+                let refused = bystander.delete(&url).await.error(400);
                 assert!(refused.contains("lacks hard links") && refused.contains("again"), "{refused}");
                 source.get(&url).await.ok();
             }

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Migrations, Payload, PayloadKind, Peer, Transport};
+use basalt_port::migration::{Incoming, Migrations, OmissionSink, Payload, PayloadKind, Peer, Transport};
 use basalt_port::remote::Notify;
 use basalt_remote::NodeRemotes;
 use basalt_remote::meter::Meter;
@@ -56,7 +56,7 @@ impl Migrations for NodeMigrations {
         way: Transport,
         payload: Payload,
         notify: Notify<'_>,
-        omits: Notify<'_>,
+        omits: OmissionSink<'_>,
     ) -> Result<(), PortError> {
         let sockets = self.connect(way).await?;
         send::send(self, sockets, &payload, notify, omits).await

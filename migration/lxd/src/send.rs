@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::{Epoch, Timestamp};
 use basalt_port::PortError;
-use basalt_port::migration::{Payload, PayloadKind};
+use basalt_port::migration::{OmissionSink, Payload, PayloadKind};
 use basalt_port::remote::Notify;
 use basalt_remote::meter::Meter;
 use basalt_runtime::{fs, spawn_blocking};
@@ -41,7 +41,7 @@ pub(super) async fn send(
     sockets: Sockets,
     payload: &Payload,
     notify: Notify<'_>,
-    omits: Notify<'_>,
+    omits: OmissionSink<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
     let sent = Source { node, payload, notify, omits }.send(&mut control, &mut files).await;
@@ -57,7 +57,7 @@ struct Source<'a> {
     node: &'a NodeMigrations,
     payload: &'a Payload,
     notify: Notify<'a>,
-    omits: Notify<'a>,
+    omits: OmissionSink<'a>,
 }
 
 impl Source<'_> {
@@ -157,7 +157,7 @@ impl Source<'_> {
         let mut is_checked = self.payload.point.is_some();
         for point in all {
             if !is_checked && let Some(omission) = self.omission(store, point, answer.features(form)).await? {
-                (self.omits)(omission);
+                (self.omits)(omission).await?;
                 is_checked = true;
             }
             let view = self.view(store, point).await?;

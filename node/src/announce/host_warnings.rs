@@ -118,6 +118,7 @@ impl HostWarnings {
             | Kind::LostDisk
             | Kind::DeferredChange
             | Kind::ExposedKey
+            | Kind::IncompleteCopy
             | Kind::TrafficLimit => false,
         };
         let own = |cause: &Cause| cause.reported_by_member() && cause.node == Some(self.me) && known(cause);

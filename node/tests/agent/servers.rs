@@ -133,7 +133,7 @@ async fn copy(
         incoming.end(None).await;
     };
     let sending = async {
-        sender.send(source, payload, &|_| (), &|_| ()).await.unwrap();
+        sender.send(source, payload, &|_| (), &|_| Box::pin(async { Ok(()) })).await.unwrap();
         assert!(far.cluster.view().volumes.get(&to).filter(is_done).is_some(), "success before the commit");
     };
     tokio::join!(sending, receiving);

@@ -60,6 +60,8 @@ pub enum Kind {
     DeferredChange,
     /// Level 11: a private key that was shown as part of a certificate is still in use.
     ExposedKey,
+    /// Level 11: a copy that lacks something is being sent to LXD or Incus. The warning has the ID of the original's volume.
+    IncompleteCopy,
 }
 
 impl Kind {
@@ -86,6 +88,7 @@ impl Kind {
             Kind::TrafficLimit => "Traffic limit reached",
             Kind::DeferredChange => "Change waits for a restart",
             Kind::ExposedKey => "Private key was exposed",
+            Kind::IncompleteCopy => "Incomplete copy to another server",
             Kind::AuditFailure => "Audit log cannot be written",
             Kind::AuditRetention => "Audit log too small",
             Kind::WebCertificate => "Web certificate missing or expiring",
@@ -113,7 +116,7 @@ impl Kind {
             | Kind::FailoverMemory
             | Kind::LostDisk => LEVEL_9,
             Kind::AuditFailure | Kind::AuditRetention => LEVEL_10,
-            Kind::ExposedKey => LEVEL_11,
+            Kind::ExposedKey | Kind::IncompleteCopy => LEVEL_11,
             Kind::WebCertificate | Kind::TrafficLimit | Kind::DeferredChange => LEVEL_10,
         }
     }
@@ -140,7 +143,9 @@ impl Kind {
             | Kind::AuditRetention
             | Kind::FailoverMemory
             | Kind::TrafficLimit => "moderate",
-            Kind::HostLacks | Kind::UnknownVolumes | Kind::LostDisk | Kind::DeferredChange => "low",
+            Kind::HostLacks | Kind::UnknownVolumes | Kind::LostDisk | Kind::DeferredChange | Kind::IncompleteCopy => {
+                "low"
+            }
         }
     }
 }
@@ -182,6 +187,7 @@ impl Cause {
             | Kind::LostDisk
             | Kind::DeferredChange
             | Kind::ExposedKey
+            | Kind::IncompleteCopy
             | Kind::TrafficLimit => false,
         }
     }

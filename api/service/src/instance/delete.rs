@@ -10,7 +10,7 @@ use serde_json::{Map, json};
 use super::stopped;
 use crate::call::Call;
 use crate::error::Error;
-use crate::migration;
+use crate::incomplete_copies;
 use crate::outcome::Outcome;
 use crate::{render, wait};
 
@@ -55,7 +55,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
             return Err(Error::Unavailable(why));
         }
     }
-    migration::check_deletion(&call, instance.id.into())?;
+    incomplete_copies::check_deletion(&call, instance.id.into()).await?;
     call.propose(delete).await?;
     match lost {
         None => deleting(&call, instance),

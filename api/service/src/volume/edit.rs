@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{Kind, Place, config, find, notes, tag};
 use crate::call::Call;
 use crate::error::{Error, refuse};
-use crate::migration;
+use crate::incomplete_copies;
 use crate::outcome::{self, Outcome};
 use crate::volume_resource::url;
 use crate::{spec, wait};
@@ -182,7 +182,7 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
     let volume = find::custom(&call, &place)?;
     refuse(wait::lost_owner(&call.view, volume.id))?;
     released(&call, &volume).await?;
-    migration::check_deletion(&call, volume.id)?;
+    incomplete_copies::check_deletion(&call, volume.id).await?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id }))
         .await
         .map_err(|error| with_users(&call, volume.id, error))?;

@@ -21,9 +21,6 @@ use request::ReceiveRequest;
 /// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
 /// was when the snapshot in the path was taken.
 pub(crate) async fn send(mut call: Call, place: &Place, target: Option<Target>, alone: bool) -> Outcome {
-    if let Ok(volume) = find::custom(&call, place) {
-        call.incomplete_copies.note_request(&call.view, volume.id);
-    }
     let volume = find::local(&mut call, place).await?;
     find::here(&call, &volume)?;
     let point = match place.snapshot.as_str() {

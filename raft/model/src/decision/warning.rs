@@ -10,7 +10,7 @@ use crate::network::nic::fixed;
 use crate::pool::PoolStatus;
 use crate::volume::{COLLECTION, CustomVolume, Origin};
 use crate::warning::{Cause, Kind, Status, Warning};
-use crate::{ClusterState, NodeId, Timestamp, WarningId, traffic};
+use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
 
 /// Seconds to keep resolved warnings: one day.
 const KEEP: u64 = 24 * 3600;
@@ -57,9 +57,20 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
     replicas(state, at, &mut found);
     backups(state, &mut found);
     lost_disks(state, &mut found);
+    incomplete_copies(state, &mut found);
     traffic_limits(state, &mut found);
     crate::exposed_keys::warn(state, &mut found);
     found
+}
+
+/// Keeps the warnings about incomplete copies open while their originals exist. The sender resolves them.
+fn incomplete_copies(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+    for warning in state.warnings.values() {
+        let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
+        if is_open && state.volume(VolumeId(warning.id.0)).is_some() {
+            found.insert(warning.cause.clone(), warning.message.clone());
+        }
+    }
 }
 
 fn traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {

@@ -22,9 +22,6 @@ pub(crate) fn is_wanted(call: &Call, body: &Rename) -> bool {
 
 /// Sends an instance with its snapshots. Only its owner can do that, so any other member forwards the whole request.
 pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcome {
-    if let Ok(instance) = call.instance(name) {
-        call.incomplete_copies.note_request(&call.view, instance.id.into());
-    }
     let instance = call.local_instance(name).await?;
     if instance.runs() {
         if instance.spec.kind == Kind::VirtualMachine {
