@@ -101,6 +101,34 @@ async fn blocked_snapshots_arrive_on_no_path() {
 }
 
 #[tokio::test]
+async fn a_refusal_says_who_can_allow_the_request_and_with_which_key() {
+    let world = World::of(1).await;
+    let tenant = tenant(&world, json!({})).await;
+    tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();
+    let profile = |config: serde_json::Value, device: serde_json::Value| json!({"name": "p", "config": config, "devices": {"extra": device}});
+    let with_key = |key: &str, value: &str| profile(json!({key: value}), json!({"type": "none"}));
+    let directory = profile(json!({}), json!({"type": "disk", "source": "/srv", "path": "/srv"}));
+    let interface = profile(json!({}), json!({"type": "nic", "nictype": "macvlan", "parent": "eth0"}));
+    let profiles = "/1.0/profiles?project=lab";
+    let snapshots = format!("{VOLUMES}/a/snapshots?project=lab");
+    let backups = format!("{VOLUMES}/a/backups?project=lab");
+    let instance = json!({"name": "c", "source": {"type": "none"}});
+    for (path, body, status, step) in [
+        (profiles, with_key("security.privileged", "true"), 400, "set restricted.containers.privilege=allow"),
+        (profiles, with_key("security.nesting", "true"), 400, "set restricted.containers.nesting=allow"),
+        (profiles, with_key("linux.kernel_modules", "dummy"), 400, "set restricted.containers.lowlevel=allow"),
+        (profiles, directory, 400, "set restricted.devices.disk"),
+        (profiles, interface, 400, "set restricted.devices.nic"),
+        (snapshots.as_str(), json!({"name": "s"}), 403, "set restricted.snapshots=allow"),
+        (backups.as_str(), json!({"name": "b"}), 403, "set restricted.backups=allow"),
+        ("/1.0/instances?project=lab&target=node1", instance, 403, "set restricted.cluster.target=allow"),
+    ] {
+        let refused = tenant.post(path, body).await.error(status);
+        assert!(refused.contains(&format!("an administrator can {step} on the project")), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn a_tenant_puts_volumes_only_on_members_that_it_already_uses() {
     let world = World::of(2).await;
     let tenant = tenant(&world, json!({})).await;
@@ -184,6 +212,30 @@ async fn the_policy_of_a_tenant_holds_for_pushes_and_copies() {
         for (path, body) in [("", json!({"name": "b", "source": source})), ("/a", push)] {
             let refused = tenant.post(&format!("{all}{path}?project=lab"), body).await.error(400);
             assert!(refused.contains("has a private address"), "{all}{path}: {refused}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_may_copy_from_an_operation_of_its_own_cluster_only() {
+    const ID: &str = "01900000-0000-7000-8000-000000000001";
+    let world = World::of(2).await;
+    let tenant = tenant(&world, json!({})).await;
+    for (operation, expected) in [
+        (format!("https://127.0.0.1:8443/1.0/operations/{ID}"), "is allowed"),
+        (format!("https://127.0.0.2:8443/1.0/operations/{ID}"), "is allowed"),
+        (format!("https://127.0.0.3:8443/1.0/operations/{ID}"), "has a private address"),
+        (format!("https://127.0.0.2:8444/1.0/operations/{ID}"), "has a private address"),
+        (format!("https://127.0.0.2:8443@127.0.0.3/1.0/operations/{ID}"), "has a private address"),
+        (format!("https://127.0.0.2:8443/other/1.0/operations/{ID}"), "has a private address"),
+        (format!("https://127.0.0.2:8443/1.0/operations/{ID}/../../events"), "has a private address"),
+    ] {
+        let secrets = json!({"control": "a", "fs": "b"});
+        let source = json!({"type": "migration", "mode": "pull", "operation": operation, "secrets": secrets});
+        for collection in [VOLUMES, "/1.0/instances"] {
+            let body = json!({"name": "b", "source": source});
+            let error = tenant.post(&format!("{collection}?project=lab"), body).await.error(400);
+            assert!(error.contains(expected), "{operation}: {error}");
         }
     }
 }

@@ -122,6 +122,22 @@ fn tokens(bed: &Bed) {
     assert!(!list.contains("guest-2"), "{list}");
 }
 
+/// A tenant copies and moves within the cluster. For a volume, `lxc` names a member's private address as the source.
+fn moves_between_members(bed: &Bed, tenant: &Cli) {
+    let run = |line: &str| tenant.run(&line.split(' ').collect::<Vec<_>>());
+    let source = &bed.bed.nodes[0].name;
+    let target = &bed.bed.nodes[1].name;
+    run(&format!("storage volume create default data --target {source}"));
+    run(&format!("storage volume move default/data default/data --destination-target {target}"));
+    let shown = run("storage volume show default data");
+    assert!(shown.contains(&format!("location: {target}")), "{shown}");
+    run("storage volume delete default data");
+    run(&format!("{} --empty first -s default --target {source}", bed.create()));
+    run(&format!("copy first second --target {target}"));
+    run(&format!("move first --target {target}"));
+    run("delete first second");
+}
+
 fn restricted(bed: &Bed) {
     bed.run(&["project", "create", "fence", "-c", "features.images=false"]);
     let restricted: &[&str] =
@@ -138,6 +154,7 @@ fn restricted(bed: &Bed) {
     other.refused(&["info", "c1", "--project", "default"]);
     other.refused(&["config", "set", "user.x=y"]);
     other.refused(&["project", "delete", "fence"]);
+    moves_between_members(bed, &other);
     other.run(&["delete", "mine"]);
     // Each of the two clients sees the other's changes a moment later.
     let fenced = wait::until("the certificate is listed", TIMEOUT, || {
