@@ -274,6 +274,13 @@ fn with_own(pair: &Pair, own: &Cli, mode: &str) {
 
     node.basalt(&["storage", "volume", "create", "default", mode, "user.a=b"]).unwrap();
     run(&format!("storage volume move basalt:default/{mode} other:default/{mode}"));
+    let files = pair.there(&format!("custom/default_{mode}"));
+    std::fs::write(files.join("letter"), "dear all").unwrap();
+    std::fs::hard_link(files.join("letter"), files.join("link")).unwrap();
+    run(&format!("storage volume move other:default/{mode} basalt:default/{mode}"));
+    assert!(!files.exists());
+    run(&format!("storage volume move basalt:default/{mode} other:default/{mode}"));
+    assert_eq!(files.join("link").metadata().unwrap().nlink(), 2, "the hard link has survived both moves");
     run(&format!("storage volume copy other:default/{mode} basalt:default/{mode}"));
     assert_eq!(node.basalt(&["storage", "volume", "get", "default", mode, "user.a"]).unwrap().trim(), "b");
     node.basalt(&["storage", "volume", "delete", "default", mode]).unwrap();
