@@ -143,10 +143,12 @@ pub(super) fn start(agent: &Arc<Agent>) {
             serving.ctx.networks.follow_names(&serving.ctx).await;
         });
         repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
+            let version = agent.ctx.cluster.view().version;
             if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
                 agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
                 agent.ctx.networks.follow(&agent.ctx).await;
             }
+            agent.ctx.networks.applied.tunnels_updated(version);
             let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
             let pause = tokio::time::sleep(FOLLOW_PAUSE + FOLLOW_PAUSE_EACH * count);
             tokio::select! {
@@ -158,16 +160,17 @@ pub(super) fn start(agent: &Arc<Agent>) {
     agent.background.images.notify_one();
 }
 
-/// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have neither NAT nor filters.
+/// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have no NAT, and are unfiltered or disconnected.
 pub(super) async fn watch_firewall(agent: Arc<Agent>) {
     let watched = async {
         let mut changes = TableChanges::watch()?;
         agent.ctx.networks.upkeep.set_firewall_watched(true);
+        // For a reload while no agent was running.
+        agent.ctx.networks.restore_tables().await;
         loop {
-            // Also at the start, for a reload while no agent was running.
-            agent.ctx.networks.restore_tables().await;
             let change = changes.next().await?;
             agent.ctx.networks.upkeep.note_firewall_change(change);
+            agent.ctx.networks.restore_tables().await;
             agent.background.networks.notify_one();
         }
     };

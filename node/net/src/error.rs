@@ -63,6 +63,15 @@ pub enum Error {
         /// How nft failed.
         source: ExecError,
     },
+    /// The tables that outlast a flush of the ruleset could not be loaded or removed.
+    #[error(
+        "cannot load or remove the firewall tables basalt__guard; check that `nft --interactive` works, that the kernel \
+         is Linux 5.12 or later, and that no other program has created tables of that name"
+    )]
+    Guard {
+        /// The system's reason.
+        source: io::Error,
+    },
     /// The kernel refused a change or a listing.
     #[error("interface {name}: cannot {step}")]
     Netlink {

@@ -12,6 +12,7 @@
 //! PortRules  --ensure_ports--->  table bridge basalt_ports (what guests may send and receive)
 //!                               table inet basalt__direct (the same without a bridge)
 //! Policy     --Confiner------->  tables basalt__tenants    (what the guests of restricted projects may reach)
+//!                               tables basalt__guard      (disconnect guests while those are missing; owned by an nft process)
 //! Translation --ensure_translations--> table inet basalt__proxies (ports of this host that lead to guests)
 //! state_dir/NAME/               marker, leases, static hosts, what was loaded last
 //! ```
@@ -42,6 +43,7 @@ mod netns;
 mod new_addresses;
 mod packet;
 mod ports;
+mod process;
 mod proxy_nat;
 mod rates;
 mod spec;

@@ -50,9 +50,11 @@ fn tenants_are_confined_on_bridges() {
     expect_all(&matrix);
     resolves_only_its_project(&spanning);
     keeps_filters_without_a_quorum(&bed, &site, &spanning);
+    is_disconnected_by_a_flush(&site, &both);
     first.start().unwrap();
     first.wait_ready().unwrap();
     bed.wait_online(2).unwrap();
+    expect_all(&INTERNET.map(|address| tcp("the agent is back", &spanning.tenant, address, Expected::Passes)));
     run(&bed, "network set lab user.wait=for-the-first-pass");
     shell(&site.members[0].endpoint, "nft flush ruleset");
     expect_all(&matrix);
@@ -60,6 +62,26 @@ fn tenants_are_confined_on_bridges() {
 
     run(&bed, "project set s restricted=false");
     expect_all(&[tcp("no longer restricted", &spanning.neighbour, site.router.addresses[0], Expected::Passes)]);
+}
+
+/// The first member has no agent, so nothing restores its tables.
+fn is_disconnected_by_a_flush(site: &Site, networks: &[&Guests]) {
+    shell(&site.members[0].endpoint, "nft flush ruleset");
+    let mut cases = Vec::new();
+    for guests in networks {
+        for (what, addresses) in [
+            ("the gateway", guests.gateways),
+            ("its own member", site.members[0].addresses),
+            ("another member", site.members[1].addresses),
+            ("another tenant", guests.neighbour.addresses),
+            ("another tenant", guests.distant.addresses),
+            ("the provider", guests.provider.addresses),
+        ] {
+            cases.extend(addresses.map(|address| tcp(what, &guests.tenant, address, Expected::Silent)));
+        }
+    }
+    cases.extend(site.members[0].addresses.map(|address| tcp("control", &site.router, address, Expected::Passes)));
+    expect_all(&cases);
 }
 
 /// A member that cannot follow the state still has the address of a deleted guest among those of its project.

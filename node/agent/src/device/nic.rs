@@ -18,7 +18,8 @@ use crate::Context;
 use crate::device::MissingDevices;
 use crate::volatile::Drawn;
 
-/// Prefix of our interface names on the host, followed by a digest of instance and device.
+/// Prefix of our interface names on the host, followed by a digest of instance and device. The firewall rules of
+/// [`basalt_net::Confiner`] match it.
 pub(crate) const HOST_PREFIX: &str = "bst";
 /// The first bytes of the MAC addresses that members generate.
 pub(crate) const MAC_PREFIX: [u8; 3] = [0x00, 0x16, 0x3e];

@@ -9,6 +9,7 @@ use basalt_runtime::fs;
 
 use super::argv;
 use crate::IfName;
+use crate::process::{same_namespace, words};
 
 #[derive(Debug)]
 pub(super) struct Daemon {
@@ -76,26 +77,9 @@ pub(super) fn alive(pid: i32) -> bool {
     !matches!(state, None | Some('Z' | 'X'))
 }
 
-fn same_namespace(pid: i32, kind: &str) -> bool {
-    // Not /proc/self: namespaces belong to threads, and the calling thread's are the ones that count.
-    let ours = fs::read_link(format!("/proc/thread-self/ns/{kind}"));
-    let theirs = fs::read_link(format!("/proc/{pid}/ns/{kind}"));
-    matches!((ours, theirs), (Ok(ours), Ok(theirs)) if ours == theirs)
-}
-
-fn words(bytes: &[u8]) -> Vec<String> {
-    let bytes = bytes.trim_suffix(b"\0");
-    bytes.split(|&byte| byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn argument_lists_keep_empty_arguments() {
-        assert_eq!(words(b"dnsmasq\0--conf-file=\0\0x\0"), ["dnsmasq", "--conf-file=", "", "x"]);
-    }
 
     #[test]
     fn detects_running_processes() {

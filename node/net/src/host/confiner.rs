@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Policy --> tables basalt__tenants   constant rules; a new guest only adds elements to their sets
+//!        --> tables basalt__guard     disconnect the guests while another program has flushed those
 //!        --> one dnsmasq per group    knows only the names that the group may resolve (see `Resolvers`)
 //!        --> state_dir/.tenants/      a record of each interface, and the files of those dnsmasq processes
 //! ```
@@ -10,6 +11,7 @@
 mod batch;
 mod elements;
 mod groups;
+mod guard;
 mod late_interfaces;
 mod records;
 mod tables;
@@ -29,6 +31,7 @@ use crate::dnsmasq::resolvers::{self, Resolvers};
 use crate::state::State;
 use crate::{Error, ForeignChange, HwAddr, IfName, Scope, table};
 use groups::Groups;
+use guard::Guard;
 use tables::{Part, Tables};
 
 /// The directory with the records of the interfaces.
@@ -41,6 +44,7 @@ pub struct Confiner {
     host: Arc<Host>,
     state: State,
     tables: Tables,
+    guard: Guard,
     /// Whether the files of the previous agent have been read.
     has_adopted: bool,
     groups: Groups,
@@ -97,6 +101,7 @@ impl Confiner {
             state: State::of_tenants(&host.state_dir),
             host,
             tables: Tables::default(),
+            guard: Guard::default(),
             has_adopted: false,
             groups: Groups::default(),
             resolver_ports: ResolverPorts::new(),
@@ -105,7 +110,7 @@ impl Confiner {
         }
     }
 
-    /// Enforces the policy. A bridge that does not exist yet passes no packet of a confined guest to another guest
+    /// Enforces the policy. A bridge that does not exist yet passes no IP packet of a confined guest
     /// until the next call.
     ///
     /// # Errors
@@ -127,6 +132,10 @@ impl Confiner {
         if !policy.bridges.is_empty() || !parts.is_empty() {
             parts.push(Arc::new(elements::of_cluster(policy, &hosts)));
         }
+        let needs_guard = tables::has_interfaces(&parts);
+        if !needs_guard {
+            self.guard.remove(&*self.host.runner).await?;
+        }
         self.tables.update(&*self.host.runner, parts).await?;
         let unsaved = groups.take_unsaved();
         if !unsaved.is_empty() {
@@ -136,7 +145,11 @@ impl Confiner {
                 tracing::warn!(error = chain(&error), "cannot record the confined interfaces");
             }
         }
-        self.filter_bridges(policy, check).await
+        self.filter_bridges(policy, check).await?;
+        if needs_guard {
+            self.guard.ensure(&*self.host.runner, check).await?;
+        }
+        Ok(())
     }
 
     /// Sets the ports to which the next [`Confiner::enforce`] sends DNS queries. Returns whether they have changed.

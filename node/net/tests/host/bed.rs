@@ -125,7 +125,7 @@ impl TestBed {
 
 impl Drop for TestBed {
     fn drop(&mut self) {
-        for pid in daemons(&format!("--pid-file={}/", self.dir().display())) {
+        for pid in daemons(&format!("--pid-file={}/", self.dir().display())).into_iter().chain(guard_owners()) {
             let _ = Command::new("kill").args(["-9", &pid.to_string()]).status();
         }
     }
@@ -133,11 +133,23 @@ impl Drop for TestBed {
 
 /// Pids of the dnsmasq processes with an argument that starts like this.
 fn daemons(argument: &str) -> Vec<u32> {
+    processes("dnsmasq", argument)
+}
+
+/// Pids of the processes that own the tables `basalt__guard` of the test's namespace.
+pub(crate) fn guard_owners() -> Vec<u32> {
+    let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let mut owners = processes("nft", "basalt__guard");
+    owners.retain(|pid| namespace(&pid.to_string()) == namespace("thread-self"));
+    owners
+}
+
+fn processes(program: &str, argument: &str) -> Vec<u32> {
     let pids = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
     pids.filter(|pid| {
         let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let mut words = command.split(|&byte| byte == 0);
-        words.next() == Some(b"dnsmasq") && words.any(|word| word.starts_with(argument.as_bytes()))
+        words.next() == Some(program.as_bytes()) && words.any(|word| word.starts_with(argument.as_bytes()))
     })
     .collect()
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
+use std::time::Duration;
 
 use basalt_net::confinement::{Bridge, Check, Group, GroupId, Policy, Port, Sources};
 use basalt_net::{Confiner, ForeignChange, Host, HwAddr};
 
-use crate::bed::{FailingRunner, TestBed, in_namespace, out};
+use crate::bed::{FailingRunner, Guest, TestBed, guard_owners, in_namespace, kill, out};
 use crate::{name, spec};
 
 fn id(number: u8) -> GroupId {
@@ -51,8 +52,10 @@ fn a_new_guest_gets_the_same_elements_without_running_nft() {
     in_namespace(|| async {
         let bed = TestBed::new();
         let resolvers = BTreeMap::from([(id(2), 61_001)]);
-        let one_command = Host::new(Arc::new(FailingRunner::new(1)), bed.dir().to_owned());
-        let mut confiner = Confiner::new(Arc::new(one_command));
+        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), Check::Changes).await.unwrap();
+        // One loads the tables, and one finds the guard.
+        let two_commands = Host::new(Arc::new(FailingRunner::new(2)), bed.dir().to_owned());
+        let mut confiner = Confiner::new(Arc::new(two_commands));
         confiner.enforce(&policy(1), Check::Changes).await.unwrap();
         confiner.set_resolver_ports(resolvers.clone());
         confiner.enforce(&policy(2), Check::Changes).await.unwrap();
@@ -81,6 +84,89 @@ fn a_new_guest_gets_the_same_elements_without_running_nft() {
         assert_eq!(handles(), intact);
         confiner.repair(ForeignChange::Reported).await.unwrap();
         assert_ne!(handles(), intact, "after a reported change, the listing proves nothing");
+    });
+}
+
+#[test]
+fn the_guard_is_adopted_replaced_and_removed() {
+    in_namespace(|| async {
+        let bed = TestBed::new();
+        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), Check::Changes).await.unwrap();
+        let [first] = guard_owners()[..] else { panic!("{:?}", guard_owners()) };
+        let mut next_agent = Confiner::new(Arc::new(bed.host()));
+        next_agent.enforce(&policy(1), Check::Everything).await.unwrap();
+        assert_eq!(guard_owners(), [first]);
+
+        kill(first);
+        next_agent.enforce(&policy(1), Check::Everything).await.unwrap();
+        out("nft flush ruleset");
+        assert_eq!(out("nft list tables"), "table bridge basalt__guard\ntable inet basalt__guard\n");
+
+        next_agent.enforce(&policy(0), Check::Changes).await.unwrap();
+        assert_eq!(out("nft list tables"), "table inet basalt__tenants\n");
+        assert_eq!(guard_owners(), Vec::<u32>::new());
+    });
+}
+
+/// The suite `isolation` waits for answers, so it would not notice a packet that passes in one direction only.
+#[test]
+fn no_datagram_reaches_the_host_past_the_tables() {
+    const BRIDGE_MAC: &str = "02:00:00:00:00:01";
+    /// A bridge passes the frames for this address to the host without calling its hooks.
+    const LLDP_MAC: &str = "01:80:c2:00:00:0e";
+    const GATEWAYS: [&str; 2] = ["10.83.7.1", "fd42::ff"];
+    in_namespace(|| async {
+        let bed = TestBed::new();
+        let guest = Guest::new("bst1", HwAddr([0, 0x16, 0x3e, 1, 2, 1]));
+        out(&format!("ip link add bas0 up address {BRIDGE_MAC} type bridge"));
+        out("ip address add 10.83.7.1/24 dev bas0");
+        out("ip address add fd42::ff/64 dev bas0 nodad");
+        out("ip link set bst1 up master bas0");
+        // A reverse path filter would drop the IPv4 packets that arrive on the port.
+        for interface in ["all", "bst1"] {
+            fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/rp_filter"), "0").unwrap();
+        }
+        guest.run("ip link set eth0 up");
+        guest.run("ip address add 10.83.7.101/24 dev eth0");
+        guest.run("ip address add fd42::1/64 dev eth0 nodad");
+        let listener = UdpSocket::bind("[::]:7001").unwrap();
+        listener.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let sender = guest.inside(|| UdpSocket::bind("[::]:0").unwrap());
+        let send = |mac: &str, text: &str| {
+            for gateway in GATEWAYS {
+                guest.run(&format!("ip neighbour replace {gateway} lladdr {mac} dev eth0"));
+                sender.send_to(text.as_bytes(), (gateway, 7001)).unwrap();
+            }
+        };
+        let send_both_ways = |text: &str| {
+            send(BRIDGE_MAC, text);
+            send(LLDP_MAC, text);
+        };
+        let assert_next_are = |text: &str| {
+            for _ in GATEWAYS {
+                let mut buffer = [0; 64];
+                let length = listener.recv(&mut buffer).unwrap();
+                assert_eq!(String::from_utf8_lossy(&buffer[..length]), text);
+            }
+        };
+
+        let mut confiner = Confiner::new(Arc::new(bed.host()));
+        confiner.enforce(&policy(1), Check::Changes).await.unwrap();
+        send_both_ways("confined");
+        for command in ["nft flush ruleset inet", "nft flush ruleset"] {
+            out(command);
+            send_both_ways(command);
+        }
+        confiner.repair(ForeignChange::Reported).await.unwrap();
+        kill(guard_owners()[0]);
+        send_both_ways("without the guard");
+
+        confiner.enforce(&policy(0), Check::Changes).await.unwrap();
+        send(BRIDGE_MAC, "control");
+        assert_next_are("control");
+        out("nft flush ruleset");
+        send(LLDP_MAC, "control without tables");
+        assert_next_are("control without tables");
     });
 }
 

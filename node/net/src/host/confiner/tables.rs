@@ -111,11 +111,16 @@ fn in_other_parts<'a>(parts: &'a [Part], others: &[Part]) -> BTreeSet<&'a Elemen
     parts.iter().filter(|part| !others.contains(&Arc::as_ptr(part))).flat_map(|part| part.iter()).collect()
 }
 
+/// Returns whether any interface is confined.
+pub(super) fn has_interfaces(parts: &[Part]) -> bool {
+    // The elements of the bridge family are sorted first.
+    parts.iter().any(|part| part.first().is_some_and(|element| element.family == Family::Bridge))
+}
+
 /// Returns the families that need a table. Every table costs time for each packet, so a host without confined
 /// interfaces has none in the bridge family.
 fn families(parts: &[Part]) -> &'static [Family] {
-    // The elements of that family are sorted first.
-    if parts.iter().any(|part| part.first().is_some_and(|element| element.family == Family::Bridge)) {
+    if has_interfaces(parts) {
         &Family::ALL
     } else if parts.is_empty() {
         &[]

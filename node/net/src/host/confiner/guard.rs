@@ -1,0 +1,119 @@
+//! Disconnects the guests on bridges while the tables of the confinement are missing, as after `nft flush ruleset`.
+//!
+//! The tables in `guard.nft` drop every frame from or to a guest that `rules.nft` has not just marked. They have an
+//! owner, so the kernel lets no other program change or flush them, and removes them when the owner exits. The owner is
+//! an idle `nft --interactive` that outlives the agent. The rules are constant, so a start of a guest needs no change.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_runtime::{CommandRunner, Invocation, block_in_place, fs};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+
+use crate::Error;
+use crate::confinement::Check;
+use crate::process::{same_namespace, words};
+use crate::table::MARKER;
+
+const RULES: &str = include_str!("guard.nft");
+const TABLE: &str = "basalt__guard";
+/// The arguments of the owner. It includes no file; the path only tells it from other nft processes.
+const OWNER_ARGUMENTS: [&str; 3] = ["--interactive", "--includepath", TABLE];
+/// Sends its first argument to an nft with the other arguments. nft inherits a writing end of its own input, so it never
+/// reads the end of that input.
+const START_SCRIPT: &str =
+    r#"rules=$1; shift; printf '%s\n' "$rules" | setsid --fork nft "$@" 3>/proc/self/fd/0 >/dev/null 2>&1"#;
+const TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// What this process knows about the guard in the kernel.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Guard {
+    #[default]
+    Unknown,
+    Loaded,
+    Absent,
+}
+
+impl Guard {
+    /// Starts the owner unless one runs. Load the tables that mark the frames first.
+    pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, check: Check) -> Result<(), Error> {
+        if *self == Guard::Loaded && check == Check::Changes {
+            return Ok(());
+        }
+        *self = Guard::Unknown;
+        if observe(runner).await? == Guard::Absent {
+            // An owner whose rules were refused would stay forever.
+            kill_owners()?;
+            let shell = Invocation::new("sh").args(["-c", START_SCRIPT, "sh"]).arg(command()).args(OWNER_ARGUMENTS);
+            runner.run(shell.directory("/")).await.map_err(|source| Error::Firewall { source })?;
+            wait_for(runner, Guard::Loaded).await?;
+        }
+        *self = Guard::Loaded;
+        Ok(())
+    }
+
+    /// Ends the owner, if one runs. Remove the tables that mark the frames only afterwards.
+    pub(super) async fn remove(&mut self, runner: &dyn CommandRunner) -> Result<(), Error> {
+        if *self == Guard::Absent {
+            return Ok(());
+        }
+        *self = Guard::Unknown;
+        if observe(runner).await? == Guard::Loaded {
+            kill_owners()?;
+            wait_for(runner, Guard::Absent).await?;
+        }
+        *self = Guard::Absent;
+        Ok(())
+    }
+}
+
+/// Returns the rules in one line, which nft loads in one transaction.
+fn command() -> String {
+    let lines: Vec<&str> = RULES.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
+    format!("{} table inet {MARKER}; delete table inet {MARKER}", lines.join(" "))
+}
+
+async fn observe(runner: &dyn CommandRunner) -> Result<Guard, Error> {
+    let nft = Invocation::new("nft").args(["list", "tables", "bridge"]);
+    let listing = runner.run(nft).await.map_err(|source| Error::Firewall { source })?.text();
+    let is_listed = listing.split_whitespace().any(|word| word == TABLE);
+    Ok(if is_listed { Guard::Loaded } else { Guard::Absent })
+}
+
+async fn wait_for(runner: &dyn CommandRunner, wanted: Guard) -> Result<(), Error> {
+    let deadline = Instant::now() + TIMEOUT;
+    while observe(runner).await? != wanted {
+        if Instant::now() >= deadline {
+            return Err(Error::Guard { source: io::ErrorKind::TimedOut.into() });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn kill_owners() -> Result<(), Error> {
+    block_in_place(|| {
+        for entry in fs::read_dir("/proc").map_err(|source| Error::Guard { source })?.flatten() {
+            if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
+                && is_owner(pid)
+            {
+                // It may have exited meanwhile. The callers wait for the effect on the tables.
+                let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            }
+        }
+        Ok(())
+    })
+}
+
+fn is_owner(pid: i32) -> bool {
+    let command = words(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default());
+    let Some((program, arguments)) = command.split_first() else { return false };
+    Path::new(program).ends_with("nft")
+        && arguments == OWNER_ARGUMENTS
+        && same_namespace(pid, "pid")
+        && same_namespace(pid, "net")
+}
