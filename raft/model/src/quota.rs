@@ -12,6 +12,7 @@
 //! its limit. So can a recovery, or a failed operation that brings back what it was to replace. Such a project may
 //! make every change that does not add to the excess.
 
+mod counts;
 mod memory;
 mod processes;
 mod retained;
@@ -32,6 +33,8 @@ use crate::rejected::{Outcome, invalid};
 use crate::volume::{CustomVolume, Origin, Stage};
 use crate::{ClusterState, NetworkName, PoolName, ProjectName, Rejected, VolumeId};
 
+pub(crate) use counts::add_missing_counts_to_all;
+pub use counts::{add_missing_counts, missing_counts};
 pub use memory::save_limit;
 pub(crate) use memory::{record_size as record_memory_size, with_size as with_memory_size};
 pub use processes::process_limit;

@@ -5,7 +5,7 @@ use basalt_tests::{facility, require};
 
 use super::{large_file, run, stderr};
 
-fn larger_snapshots(storage: &str) {
+fn larger_snapshots(storage: &str) -> Testbed {
     let bed = Testbed::cluster(&Options { storage: storage.into(), ..Options::fake(1) }).unwrap();
     let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
     let quota = "-c restricted=true -c restricted.snapshots=allow -c restricted.backups=allow -c limits.disk=200MiB";
@@ -54,12 +54,34 @@ fn larger_snapshots(storage: &str) {
         assert!(std::fs::read(format!("{dir}/pulled")).unwrap() == std::fs::read(&large).unwrap(), "{restore}");
         std::fs::remove_file(format!("{dir}/pulled")).unwrap();
     }
+    bed
+}
+
+/// The tenant overwrites its volume after each snapshot, far below its limit on their number.
+fn snapshots_do_not_fill_a_pool(bed: &Testbed) {
+    let node = &bed.nodes[0];
+    run(node, "storage create small btrfs size=160MiB");
+    run(node, "--project t storage volume create small w size=64MiB");
+    let overwrite = format!("--project t storage volume file push {} small w/large", large_file(bed));
+    let snapshot = ["--project", "t", "storage", "volume", "snapshot", "create", "small", "w"];
+    let mut taken = 0;
+    let refusal = loop {
+        run(node, &overwrite);
+        match node.basalt(&snapshot) {
+            Ok(_) => taken += 1,
+            Err(error) => break format!("{error:#}"),
+        }
+    };
+    assert!(taken > 0 && refusal.contains("storage pool small is too full for a snapshot"), "{taken}: {refusal}");
+    run(node, "project unset t limits.disk");
+    node.basalt(&snapshot).unwrap();
 }
 
 #[test]
 fn a_larger_snapshot_is_refused_on_btrfs() {
     require!(facility::btrfs());
-    larger_snapshots("btrfs");
+    let bed = larger_snapshots("btrfs");
+    snapshots_do_not_fill_a_pool(&bed);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use basalt_driver::State;
 use basalt_model::instance::Instance;
 use basalt_model::volume::{Content, CopyOf, Record, Stage, Volume, Work};
-use basalt_model::{ClusterState, PoolName, SnapshotId, Timestamp, VolumeId, snapshot};
+use basalt_model::{ClusterState, PoolName, SnapshotId, Timestamp, VolumeId, quota, restriction, snapshot};
 use basalt_pools::layout;
 use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
@@ -31,13 +31,28 @@ pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: Snapsho
 
 /// Refuses a snapshot of `snapshots.schedule` once the pool is down to its reserve: nobody watches a schedule, and a full
 /// pool stops all guests in it. Other snapshots may be needed to move data away.
+///
+/// A disk quota does not count the data that snapshots retain. So a tenant with such a quota gets no snapshot, scheduled
+/// or not, unless the pool has space for all of the volume's data to be overwritten afterwards.
 pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
-    let requested = volume.state.snapshot((volume.id, id));
-    if requested.is_none_or(|found| snapshot_schedule::id(volume.id, found.created_at) != id) {
-        return Ok(());
+    let Some(requested) = volume.state.snapshot((volume.id, id)) else { return Ok(()) };
+    let is_scheduled = snapshot_schedule::id(volume.id, requested.created_at) == id;
+    let pool = pool(volume)?;
+    let place = format!("storage pool {pool}");
+    let project = volume.state.projects.get(volume.project());
+    if project.is_some_and(|project| restriction::restricted(project) && quota::limits_disks(project, &pool)) {
+        let store = store(ctx, volume)?;
+        let retained = store.volumes.usage(volume.id).await?;
+        store.volumes.space().await?.check(&place, retained).map_err(|_| {
+            StepError::NoSpace(format!(
+                "{place} is too full for a snapshot of {volume}: delete older snapshots, or ask an administrator to \
+                 enlarge the pool"
+            ))
+        })?;
+    } else if is_scheduled {
+        store(ctx, volume)?.volumes.space().await?.check(&place, 0)?;
     }
-    let space = store(ctx, volume)?.volumes.space().await?;
-    Ok(space.check(&format!("storage pool {}", pool(volume)?), 0)?)
+    Ok(())
 }
 
 /// Returns the size of a snapshot in bytes, or 0 if it is unknown. That of a backup is never shown.

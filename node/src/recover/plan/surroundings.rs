@@ -7,7 +7,7 @@ use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::Pool;
 use basalt_model::profile::Profile;
 use basalt_model::project::Project;
-use basalt_model::{Command, Generation, NodeId, ProfileName, ProjectName, keys};
+use basalt_model::{Command, Generation, NodeId, ProfileName, ProjectName, keys, quota};
 
 use super::{Chosen, Planner, Step, Verdict};
 use crate::recover::search::Finds;
@@ -20,7 +20,9 @@ impl Planner {
             }
             let what = format!("project {name}");
             let config = self.valid(&what, keys::project::TABLE, &project.config);
-            let command = Command::Project(ProjectCommand::Add(Project { config, ..project.clone() }));
+            let mut project = Project { config, ..project.clone() };
+            quota::add_missing_counts(&self.state, &mut project);
+            let command = Command::Project(ProjectCommand::Add(project));
             match self.propose(command) {
                 Ok(()) => {
                     self.new_projects.insert(name);

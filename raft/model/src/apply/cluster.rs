@@ -55,6 +55,7 @@ impl Change for ClusterCommand {
                     None => {
                         if state.feature_level < LEVEL_11 && *level >= LEVEL_11 {
                             crate::restriction::give_networks_to_all(state);
+                            crate::quota::add_missing_counts_to_all(state);
                             crate::exposed_keys::remove(state);
                         }
                         state.feature_level = state.feature_level.max(*level);

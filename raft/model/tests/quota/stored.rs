@@ -39,7 +39,7 @@ pub(super) fn with_snapshots(volume: &CustomVolume, snapshots: Vec<Snapshot<Volu
     Command::Volume(VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots })
 }
 
-fn snapshot(volume: &CustomVolume, number: u128) -> Snapshot<VolumeSpec> {
+pub(super) fn snapshot(volume: &CustomVolume, number: u128) -> Snapshot<VolumeSpec> {
     Snapshot {
         id: SnapshotId(Uuid::from_u128(number)),
         volume: volume.id,

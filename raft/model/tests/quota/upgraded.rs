@@ -1,11 +1,12 @@
 //! What confines tenants from feature level 11.
 
+use basalt_model::command::VolumeCommand;
 use basalt_model::instance::{Intent, Phase, Report, StopMode};
 use basalt_model::level::{LEVEL_10, LEVEL_11};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Epoch, NetworkName, NodeId, Timestamp};
 
-use super::stored::ROOT;
+use super::stored::{ROOT, made, snapshot};
 use super::*;
 
 const ID: InstanceId = InstanceId(Uuid::from_u128(1));
@@ -39,6 +40,29 @@ fn an_upgraded_tenant_keeps_its_networks_and_gets_no_others() {
     assert_eq!(state.projects.get(&p()).unwrap().config["restricted.networks.access"], "basaltbr0,lan");
     refused(&mut state, &on("office"), "restricted.networks.access", &["eth0"]);
     state.apply(&on("basaltbr0")).unwrap();
+}
+
+#[test]
+fn an_upgraded_tenant_with_a_disk_quota_gets_limits_on_snapshots_and_backups() {
+    let allowed = [("restricted", "true"), ("restricted.snapshots", "allow"), ("restricted.backups", "allow")];
+    let disk_quota = ("limits.disk", "1GiB");
+    for (limits, taken, expected) in [
+        (&[disk_quota][..], 1, [Some("100"), Some("10")]),
+        (&[disk_quota], 60, [Some("120"), Some("10")]),
+        (&[disk_quota, ("limits.snapshots", "7")], 1, [Some("7"), Some("10")]),
+        (&[], 1, [None, None]),
+    ] {
+        let mut state = begun(LEVEL_10);
+        let data = made(&mut state, "data");
+        state.apply(&bound(&[&allowed[..], limits].concat())).unwrap();
+        for number in 1..=taken {
+            state.apply(&Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot(&data, number))))).unwrap();
+        }
+        upgrade(&mut state);
+        let config = &state.projects.get(&p()).unwrap().config;
+        let counts = ["limits.snapshots", "limits.backups"].map(|key| config.get(key).map(String::as_str));
+        assert_eq!(counts, expected, "{limits:?}");
+    }
 }
 
 #[test]

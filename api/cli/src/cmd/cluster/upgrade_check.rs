@@ -169,7 +169,7 @@ impl Inventory {
         let counts = [("restricted.snapshots", "limits.snapshots"), ("restricted.backups", "limits.backups")];
         if self.pools.iter().any(has_quota) && counts.into_iter().any(is_unbounded) {
             add(
-                "its snapshots or backups can fill the pool despite its disk quota; new projects must limit their number",
+                "it gets a limit on its number of snapshots and backups: twice what it has, at least 100 and 10",
                 format!("basalt project set {name} limits.snapshots=NUMBER limits.backups=NUMBER"),
             );
         }

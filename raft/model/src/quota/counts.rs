@@ -1,0 +1,48 @@
+//! Limits on the number of snapshots and backups. A disk quota does not count their data, so it bounds a tenant only
+//! together with these.
+
+use super::{Resource, usage};
+use crate::keys::project::{LIMITS_DISK, RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS};
+use crate::project::Project;
+use crate::{ClusterState, restriction};
+
+/// Lowest limits that a project gets if it has none.
+const DEFAULT_SNAPSHOTS: u64 = 100;
+const DEFAULT_BACKUPS: u64 = 10;
+
+/// Returns the resources that a restricted project with a disk quota allows in any number.
+pub fn missing_counts(project: &Project) -> Vec<Resource> {
+    // The limits for single pools begin with the same name, and 0 only hides a pool.
+    let has_quota = project.config.iter().any(|(key, value)| key.starts_with(LIMITS_DISK.name()) && value != "0");
+    if !restriction::restricted(project) || !has_quota {
+        return Vec::new();
+    }
+    [(Resource::Snapshots, RESTRICTED_SNAPSHOTS), (Resource::Backups, RESTRICTED_BACKUPS)]
+        .into_iter()
+        .filter(|(resource, key)| !restriction::blocks(project, key) && !project.config.contains_key(&resource.key()))
+        .map(|(resource, _)| resource)
+        .collect()
+}
+
+/// Sets the limits that a stored project lacks. They leave room for as many again as it has, so that schedules with an
+/// expiry continue. Returns whether the project was changed.
+pub fn add_missing_counts(state: &ClusterState, project: &mut Project) -> bool {
+    let missing = missing_counts(project);
+    for resource in &missing {
+        let default = if *resource == Resource::Snapshots { DEFAULT_SNAPSHOTS } else { DEFAULT_BACKUPS };
+        let limit = default.max(2 * usage(state, project, resource).used);
+        project.config.insert(resource.key(), limit.to_string());
+    }
+    !missing.is_empty()
+}
+
+/// Applies [`add_missing_counts`] to all projects.
+pub(crate) fn add_missing_counts_to_all(state: &mut ClusterState) {
+    let projects: Vec<Project> = state.projects.values().cloned().collect();
+    for mut project in projects {
+        if add_missing_counts(state, &mut project) {
+            project.generation = project.generation.next();
+            state.projects.insert(project.name.clone(), project);
+        }
+    }
+}
