@@ -26,6 +26,7 @@ use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 use crate::ca_rotation::Credentials;
 use crate::config::Config;
 use crate::peer::heartbeat::unheard;
+use crate::recover::keep::LAST_ROUND;
 use build::{Built, build, raft_options};
 pub use doctor::doctor;
 
@@ -45,6 +46,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _lock = state_dir::prepare(&config.state_dir)?;
     let Built { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
+    let records_shutdown = services.records_shutdown.clone();
     let (cluster, drivers) = (services.cluster.clone(), services.drivers.clone());
     // The first request may have to be forwarded, before the member's tasks have started.
     if let Some(identity) = raft.identity() {
@@ -73,6 +75,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     if tokio::time::timeout(drain, api.drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }
+    // While Raft still runs: a shared pool may have to confirm that this member holds a volume.
+    records_shutdown.cancel();
+    let _ = records_shutdown.finished(LAST_ROUND).await;
     let state = cluster.view();
     raft.shutdown().await;
     if let Err(names) = supervisor.drain(drain).await {

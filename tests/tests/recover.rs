@@ -151,12 +151,11 @@ fn a_pool_in_a_place_of_its_own_is_taken_over() {
     api.run("POST", "/1.0/storage-pools", &fast).unwrap();
     let root = json!({"type": "disk", "path": "/", "pool": "fast"});
     create(node, "", &json!({"name": "mail", "source": {"type": "none"}, "devices": {"root": root}}));
-    let is_recorded = || {
-        let mut volumes = std::fs::read_dir(place.join("instances"))?;
-        Ok(volumes.any(|volume| volume.is_ok_and(|volume| volume.path().join("record.json").exists())))
-    };
-    wait::until_true("its record", TIMEOUT, is_recorded).unwrap();
-    lose_state(&bed.nodes, "");
+    // A clean stop writes the record, however new the volume is.
+    node.stop().unwrap();
+    empty(node, "");
+    node.start().unwrap();
+    node.wait_ready().unwrap();
     node.init().unwrap();
     assert_eq!(found(node), json!([]), "nobody knows of the pool");
     let pool = format!("fast,driver=dir,source={}", place.display());

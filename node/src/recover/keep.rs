@@ -1,7 +1,7 @@
 //! Keeps the records in this member's volumes as the cluster's state is.
 //!
 //! A change is written within seconds, if there are not many at once. What was written is remembered by its digest, also
-//! across a restart, so that volumes are not mounted just to look at their records.
+//! across a restart, so that volumes are not mounted just to look at their records. A clean stop writes what is still due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -34,6 +34,8 @@ const RETRY: Duration = Duration::from_secs(30);
 const EXPORTED: Duration = Duration::from_millis(200);
 /// How often the digests are stored.
 const STORE: Duration = Duration::from_secs(600);
+/// Longest time by which the last round delays a stop of the agent.
+pub const LAST_ROUND: Duration = Duration::from_secs(3);
 const FILE: &str = "volume-records.json";
 
 /// The records of one member.
@@ -58,8 +60,9 @@ impl Records {
         Records { me, cluster, pools, state_dir, written, late: BTreeSet::new() }
     }
 
-    /// Runs until shutdown.
+    /// Runs until `shutdown`, which should come after the last request, and holds it open for the last round.
     pub async fn run(mut self, shutdown: Shutdown) {
+        let _guard = shutdown.guard("records of volumes");
         let (mut seen, mut stored) = (StateView::default(), Instant::now());
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
@@ -79,17 +82,35 @@ impl Records {
                 () = due => {}
             }
         }
+        if tokio::time::timeout(LAST_ROUND, self.last_round(&seen)).await.is_err() {
+            tracing::warn!("some records of volumes are only written at the next start");
+        }
         self.store().await;
+    }
+
+    /// Writes all records that are due, without rests. Volumes that have none come first: they could not be recovered.
+    async fn last_round(&mut self, seen: &ClusterState) {
+        let now = self.cluster.view();
+        let mut due = Vec::from_iter(self.take_due(seen, &now));
+        due.sort_by_key(|id| self.written.contains_key(id));
+        for id in due {
+            self.renew(&now, id).await;
+        }
+    }
+
+    fn take_due(&mut self, seen: &ClusterState, now: &ClusterState) -> BTreeSet<VolumeId> {
+        std::mem::take(&mut self.late).into_iter().chain(changed(seen, now, self.me)).collect()
     }
 
     /// Writes the records that have changed since `seen`.
     async fn follow(&mut self, seen: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
-        let due = std::mem::take(&mut self.late).into_iter().chain(changed(seen, now, self.me));
-        for id in due.collect::<BTreeSet<VolumeId>>() {
+        let mut due = self.take_due(seen, now);
+        while let Some(id) = due.pop_first() {
             let begun = Instant::now();
             self.renew(now, id).await;
             let rest = (begun.elapsed() * SHARE).min(LONGEST_REST);
             if tokio::time::timeout(rest, shutdown.cancelled()).await.is_ok() {
+                self.late.append(&mut due);
                 return;
             }
         }

@@ -145,6 +145,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         telemetry,
         peers,
         supervisor,
+        records_shutdown: Shutdown::new(),
         clock,
         boot: engine.boot,
         host_info: abilities.host_info.clone(),

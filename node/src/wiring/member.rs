@@ -38,7 +38,7 @@ use basalt_pools::space::{self, PoolSpace};
 use basalt_raft::{NodeIdentity, tls};
 use basalt_runtime::clock::Clock;
 use basalt_runtime::host_info::HostInfo;
-use basalt_runtime::{HostRunner, OnExit, Supervisor};
+use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 use basalt_scheduler::Destinations;
 use basalt_service::TaskContext;
 use basalt_transfer::external::IncomingVolumes;
@@ -82,6 +82,8 @@ pub(super) struct Services {
     pub(super) telemetry: Arc<NodeTelemetry>,
     pub(super) peers: Arc<PeerClient>,
     pub(super) supervisor: Supervisor,
+    /// Stops the writer of volume records. It outlasts the other tasks, as running requests can still create volumes.
+    pub(super) records_shutdown: Shutdown,
     pub(super) clock: Clock,
     pub(super) boot: HostBoot,
     pub(super) host_info: HostInfo,
@@ -238,7 +240,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
 
 fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
-    let Services { cluster, supervisor, pools, space, clock, .. } = services;
+    let Services { cluster, supervisor, records_shutdown, pools, space, clock, .. } = services;
     let Services { abilities, image_cache, missing_facilities, overlay, links, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis = overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.chassis());
@@ -264,7 +266,7 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
         });
     }
     let records = Records::new(me, cluster.clone(), pools.clone());
-    supervisor.spawn("records of volumes", OnExit::Fatal, records.run(shutdown.clone()));
+    supervisor.spawn("records of volumes", OnExit::Fatal, records.run(records_shutdown));
     supervisor.spawn("traffic", OnExit::Fatal, basalt_agent::network::traffic::run(agent.clone()));
     supervisor.spawn("agent", OnExit::Fatal, agent.clone().run());
     supervisor.spawn("sampler", OnExit::Fatal, basalt_agent::instance::sample::run(agent));
