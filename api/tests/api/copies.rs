@@ -502,3 +502,43 @@ async fn a_refresh_brings_the_configuration() {
     let failed = client.get("/1.0/instances/full1").await.ok();
     assert_eq!((&failed["config"]["user.old"], &failed["devices"]), (&json!("1"), &root("64MiB")));
 }
+
+#[tokio::test]
+async fn failover_does_not_leave_a_shared_pool_without_a_standby_copy() {
+    let world = World::of(2).await;
+    let client = world.client();
+    world.set_default_driver(basalt_model::pool::PoolKind::Ceph);
+    client.post("/1.0/storage-pools", json!({"name": "local", "driver": "btrfs"})).await.ok();
+    let failover = json!({"replication.failover": "true"});
+    let has_failover = async |name: &str| {
+        client.get(&format!("/1.0/instances/{name}")).await.ok()["expanded_config"]["replication.failover"] == "true"
+    };
+    for name in ["a", "plain"] {
+        world.create(name, false).await;
+    }
+    client.patch("/1.0/instances/a", json!({"config": failover})).await.ok();
+    copy(&world, "shared", json!({"source": "a"}), "").await;
+    assert!(has_failover("shared").await);
+
+    let devices = json!({"root": {"type": "disk", "path": "/", "pool": "local"}});
+    let local_copy = |source: &str, refresh: bool| {
+        let source = json!({"type": "copy", "source": source, "refresh": refresh});
+        json!({"name": "b", "config": failover, "devices": devices, "source": source})
+    };
+    let refused = client.post("/1.0/instances", local_copy("plain", false)).await.error(400);
+    assert!(refused.starts_with("config.replication.failover: "), "{refused}");
+    for refresh in [false, true] {
+        let answer = client.post("/1.0/instances", local_copy("a", refresh)).await;
+        let warnings = format!("{:?}", answer.headers);
+        assert!(warnings.contains("left out: replication.failover"), "{warnings}");
+        client.done(answer).await;
+        assert!(!has_failover("b").await);
+    }
+
+    let mut request = json!({"migration": true, "pool": "local"});
+    let refused = client.post("/1.0/instances/a", request.clone()).await.error(400);
+    assert!(refused.starts_with("config.replication.failover: "), "{refused}");
+    request["Config"] = json!({"replication.targets": "1"});
+    client.done(client.post("/1.0/instances/a", request).await).await;
+    assert!(has_failover("a").await);
+}

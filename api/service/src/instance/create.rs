@@ -14,6 +14,7 @@ use super::image_source::{local, remote_copy, source};
 use super::migrate::receive;
 use super::new_instance::{name, target};
 use super::{copy, refresh, restore, size, volatile};
+use crate::backup::reported;
 use crate::call::Call;
 use crate::error::Error;
 use crate::image::source::cached;
@@ -35,8 +36,10 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     if let Some(wanted) = remote_copy(&call, &mut body.source, &body.kind)? {
         return from_remote(call, body, wanted);
     }
-    let left_out = copy::left_out(&call, &body)?;
+    let mut left_out = copy::left_out(&call, &body)?;
     let mut instance = instance(&call, body.clone())?;
+    let failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
+    left_out.extend(reported(Vec::from_iter(failover)));
     check_lacks(&call, &instance)?;
     let mut volumes = VolumeCopies::plan(&call, &mut instance, &body)?;
     let starts_later = defer_start(&call, &mut instance);
@@ -151,6 +154,12 @@ pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
     };
     let original = if matches!(spec.origin, Origin::Copy(_)) {
         let (source, _, copied) = copy::source(call, &project, &body)?;
+        // Clients send the configuration of the source back, so only a different value is a request.
+        if !keys::instance::REPLICATION_FAILOVER.of(&copied.config)
+            && keys::instance::REPLICATION_FAILOVER.of(&body.config)
+        {
+            spec::unfulfilled::check_failover(&call.view, &project, &spec, None)?;
+        }
         Some(Instance { spec: copied, ..source })
     } else {
         None

@@ -157,6 +157,9 @@ pub(crate) fn fit(
         }
         left_out.extend(shared_volumes::detach_shared(view, instance));
     }
+    if matches!(wanted.purpose, Purpose::Copy | Purpose::Move) {
+        left_out.extend(spec::unfulfilled::drop_unusable_failover(view, &instance.project, &mut instance.spec));
+    }
     let record = instance.clone();
     let import = |spec: &Spec| {
         let instance = Box::new(Instance { spec: spec.clone(), ..record.clone() });

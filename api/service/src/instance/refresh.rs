@@ -11,9 +11,11 @@ use serde_json::Map;
 use super::rebuild::reachable;
 use super::shared_volumes::{self, SourceLocation};
 use super::{copy, copy_volumes, delete, refresh_config, stopped};
+use crate::backup::reported;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Outcome};
+use crate::spec::unfulfilled::drop_unusable_failover;
 use crate::wait;
 
 /// Refusal for a guest that runs.
@@ -91,7 +93,9 @@ fn configuration(
         body.source.share_disks || body.devices.get(device).is_some_and(|asked| SOURCE.text(asked) != of_source)
     };
     let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, SourceLocation::ThisCluster, is_asked);
-    let warnings = kept.into_iter().chain(shared).chain(refresh_config::lost(target, &wanted)).collect();
+    let mut warnings: Vec<String> =
+        kept.into_iter().chain(shared).chain(refresh_config::lost(target, &wanted)).collect();
+    warnings.extend(reported(Vec::from_iter(drop_unusable_failover(&call.view, &target.project, &mut wanted))));
     Ok((Some(wanted), warnings))
 }
 

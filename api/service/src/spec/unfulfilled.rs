@@ -1,10 +1,10 @@
 //! Settings that an instance would not get as they are written. They may come from the instance and from its profiles.
 //!
 //! Only what a user has just written is refused. Copies, imports and restores bring their settings along, and a fault
-//! that an instance already has blocks no other change.
+//! that an instance already has blocks no other change. Failover is the exception: no move or copy promises it in vain.
 
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Config, Kind, Spec};
+use basalt_model::instance::{Config, Instance, Kind, Spec};
 use basalt_model::keys::disk::PROPAGATION;
 use basalt_model::keys::instance::{
     REPLICATION_FAILOVER, REPLICATION_TARGETS, SECURITY_IDMAP_BASE, SECURITY_IDMAP_ISOLATED, SECURITY_IDMAP_SIZE,
@@ -47,14 +47,49 @@ pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -
     Ok(())
 }
 
-fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault> {
+/// Checks that failover, if it is on, has data to start from, unless that was already missing in the `former` project and
+/// spec of the instance.
+///
+/// # Errors
+/// Names the key.
+pub fn check_failover(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    former: Option<&Instance>,
+) -> Result<(), Error> {
+    if former.is_some_and(|former| failover_fault(state, &former.project, &former.spec).is_some()) {
+        return Ok(());
+    }
+    failover_fault(state, project, spec).map_or(Ok(()), |(field, why)| Err(Error::invalid(field, why)))
+}
+
+/// Turns failover off in a copy that would have no data to start from. Returns what was left out.
+pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec: &mut Spec) -> Option<String> {
+    failover_fault(state, project, spec)?;
+    spec.config.remove(REPLICATION_FAILOVER.name());
+    if REPLICATION_FAILOVER.of(&state.expanded_config(project, spec)) {
+        spec.config.insert(REPLICATION_FAILOVER.to_string(), "false".into());
+    }
+    Some(format!("{REPLICATION_FAILOVER}, which needs {REPLICATION_TARGETS} or a shared pool"))
+}
+
+fn failover_fault(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<Fault> {
     let config = state.expanded_config(project, spec);
     let mut faults = Vec::new();
     let is_shared = || state.root_pool(project, spec).is_some_and(|pool| state.is_shared_pool(&pool));
-    if REPLICATION_FAILOVER.of(&config) && REPLICATION_TARGETS.of(&config) == 0 && !is_shared() {
-        let why = format!("needs a copy on another member: set {REPLICATION_TARGETS} too, or turn both off together");
-        faults.push((format!("config.{REPLICATION_FAILOVER}"), why));
+    if !REPLICATION_FAILOVER.of(&config) || REPLICATION_TARGETS.of(&config) > 0 || is_shared() {
+        return None;
     }
+    let why = format!(
+        "needs a copy on another member, except in a shared pool: set {REPLICATION_TARGETS} too, or turn both off together"
+    );
+    Some((format!("config.{REPLICATION_FAILOVER}"), why))
+}
+
+fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault> {
+    let config = state.expanded_config(project, spec);
+    let mut faults = Vec::from_iter(failover_fault(state, project, spec));
     if spec.kind == Kind::Container {
         let escapes = state.forbidden_escapes(project, &config);
         faults.extend(escapes.into_iter().map(|(key, why)| (format!("config.{key}"), why)));
