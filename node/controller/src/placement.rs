@@ -6,9 +6,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Placement;
-use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView, Timestamp};
+use basalt_model::port::Liveness;
+use basalt_model::{Cluster, Command, Epoch, InstanceId, NodeId, ProposeError, StateView, Timestamp};
 use basalt_runtime::clock::Clock;
-use basalt_scheduler::{Decision, Ledger};
+use basalt_scheduler::{Decision, Ledger, Request};
 use futures_util::future::join_all;
 
 use crate::health::Heartbeats;
@@ -19,7 +20,7 @@ use crate::{Controller, Wake};
 const BATCH: usize = 256;
 
 /// Seconds after its creation during which an instance is not refused for a temporary reason, such as a pool that is
-/// being created or a member that has just fallen silent.
+/// being created or a member that has just fallen silent. It waits as long for the free space of its pool to be known.
 const TIMEOUT: u64 = 8;
 /// How long a new leader waits for the first heartbeats before it places anything: it does not know yet who is offline.
 const LISTEN: Duration = Duration::from_millis(2500);
@@ -63,16 +64,24 @@ pub(super) fn knows(heartbeats: &Heartbeats, view: &StateView) -> bool {
     heartbeats.leading_for().is_some_and(|time| time > LISTEN || all_heard())
 }
 
-/// Returns at most one decision per waiting instance. Refusals for temporary reasons are held back while the instance
-/// is new.
+/// Returns at most one decision per waiting instance. While the instance is new, refusals for temporary reasons are held
+/// back, and so are choices that were made without knowing the free space.
 fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
     let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH);
     let young = |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(TIMEOUT));
     decisions.retain(|decision| match decision {
-        Decision::Place { .. } => true,
+        Decision::Place { id, node, .. } => !(young(id) && is_space_unknown(view, heartbeats, *id, *node)),
         Decision::Refuse { id, passing, .. } => !(*passing && young(id)),
     });
     decisions
+}
+
+/// Whether an instance needs space in a pool that the member has not measured yet. Heartbeats lack that figure for a
+/// moment after a join, a restart of the agent, or the creation of the pool.
+fn is_space_unknown(view: &StateView, heartbeats: &Heartbeats, id: InstanceId, node: NodeId) -> bool {
+    let Some(instance) = view.instances.get(&id) else { return false };
+    let Request { pool: Some(pool), disk: Some(_), .. } = Request::of(view, instance) else { return false };
+    !view.is_shared_pool(&pool) && heartbeats.load(node).is_none_or(|load| !load.pool_free.contains_key(pool.as_str()))
 }
 
 impl InstancePlacement {
@@ -102,5 +111,48 @@ impl InstancePlacement {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+
+    use basalt_model::pool::{Pool, PoolStatus};
+    use basalt_model::port::Load;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{ClusterState, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_root_disk_waits_until_the_free_space_of_its_pool_is_known() {
+        let node = NodeId(1);
+        let mut state = ClusterState::default();
+        let mut member = testing::member(node, "node1");
+        member.announced.drivers = map(&[("container", "lxc")]);
+        state.members.insert(node, member);
+        let pool = Pool { status: [(node, PoolStatus::Ready { total: 200 << 30 })].into(), ..testing::pool("default") };
+        state.pools.insert(pool.name.clone(), pool);
+        let mut instance = testing::instance("web");
+        let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "64GiB")]);
+        instance.spec.devices = [("root".to_owned(), root)].into();
+        let created_at = instance.created_at;
+        state.instances.insert(instance.id, instance);
+        let view = StateView::new(Version(1), Arc::new(state));
+        let heartbeats = Heartbeats::default();
+        let decide = |age: u64| decisions(&mut Ledger::default(), &view, &heartbeats, created_at.plus_secs(age));
+        let report_free = |bytes: u64| {
+            heartbeats.record(node, Load { pool_free: [("default".to_owned(), bytes)].into(), ..Load::default() });
+        };
+
+        assert_matches!(decide(0)[..], [], "there is no heartbeat yet");
+        heartbeats.record(node, Load::default());
+        assert_matches!(decide(0)[..], [], "the heartbeat lacks the pool");
+        assert_matches!(decide(TIMEOUT)[..], [Decision::Place { .. }]);
+        report_free(38 << 30);
+        assert_matches!(decide(0)[..], [Decision::Refuse { .. }]);
+        report_free(70 << 30);
+        assert_matches!(decide(0)[..], [Decision::Place { .. }]);
     }
 }
