@@ -76,7 +76,6 @@ pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec:
 
 fn failover_fault(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<Fault> {
     let config = state.expanded_config(project, spec);
-    let mut faults = Vec::new();
     let is_shared = || state.root_pool(project, spec).is_some_and(|pool| state.is_shared_pool(&pool));
     if !REPLICATION_FAILOVER.of(&config) || REPLICATION_TARGETS.of(&config) > 0 || is_shared() {
         return None;
