@@ -6,6 +6,9 @@ use basalt_types::doctor::{Checkup, Link};
 
 use crate::HostFacts;
 
+/// Name of the check that includes the tunnels between members.
+pub const NETWORKS_CHECK: &str = "networks";
+
 /// The part of `basalt doctor` that only the member itself can do. Each call takes at most 3 seconds.
 #[async_trait]
 pub trait Doctor: Send + Sync {

@@ -206,6 +206,8 @@ pub struct LiveState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostPart {
     Networks,
+    /// The tunnels between members, which follow every join and removal.
+    Tunnels,
     /// Network zones, on members that serve them.
     Zones,
     /// Running guests.
@@ -219,6 +221,7 @@ impl HostPart {
     pub fn as_str(self) -> &'static str {
         match self {
             HostPart::Networks => "networks",
+            HostPart::Tunnels => "tunnels",
             HostPart::Zones => "zones",
             HostPart::Guests => "guests",
             HostPart::Northbound => "northbound",
@@ -227,7 +230,7 @@ impl HostPart {
 
     /// Returns the part of that name.
     pub fn named(name: &str) -> Option<Self> {
-        let all = [HostPart::Networks, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
+        let all = [HostPart::Networks, HostPart::Tunnels, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
         all.into_iter().find(|part| part.as_str() == name)
     }
 }

@@ -148,6 +148,11 @@ impl Call {
         self.all_follow(HostPart::Zones, version).await.1
     }
 
+    /// Waits for a limited time until the members that are online have set up their tunnels to all present members.
+    pub async fn await_tunnels(&self) {
+        let _late = self.all_follow(HostPart::Tunnels, self.view.version).await;
+    }
+
     /// Waits until this member has applied `version`.
     ///
     /// # Errors
@@ -156,7 +161,7 @@ impl Call {
         let errors = self.ports.telemetry.await_applied(part, version).await.map_err(|error| error.to_string())?;
         Ok(match part {
             HostPart::Guests => profile::failures(&self.latest(), self.me()),
-            HostPart::Networks | HostPart::Zones | HostPart::Northbound => {
+            HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => {
                 errors.into_iter().map(|(network, why)| (network.to_string(), why)).collect()
             }
         })
@@ -195,7 +200,9 @@ impl Call {
             for (node, errors) in errors {
                 let failed = errors.into_iter().filter(|(network, _)| concerned.contains(network));
                 failures.extend(failed.map(|(_, why)| match part {
-                    HostPart::Networks | HostPart::Zones | HostPart::Guests => reported_by(&view, node, &why),
+                    HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Guests => {
+                        reported_by(&view, node, &why)
+                    }
                     // The same for all members.
                     HostPart::Northbound => why,
                 }));
@@ -207,7 +214,9 @@ impl Call {
     /// Waits until every member that sets up `part` has applied `version` to it.
     async fn all_follow(&self, part: HostPart, version: Version) -> (Vec<(NodeId, Errors)>, Late) {
         match part {
-            HostPart::Networks | HostPart::Guests => self.members_follow(part, version, |_| true).await,
+            HostPart::Networks | HostPart::Tunnels | HostPart::Guests => {
+                self.members_follow(part, version, |_| true).await
+            }
             HostPart::Zones => {
                 let serves = |member: &Member| CORE_DNS_ADDRESS.text(&member.config).is_some();
                 self.members_follow(part, version, serves).await
@@ -305,7 +314,7 @@ impl Call {
 pub fn limit(part: HostPart) -> Duration {
     match part {
         HostPart::Guests => GUEST_LIMIT,
-        HostPart::Networks | HostPart::Zones | HostPart::Northbound => LIMIT,
+        HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => LIMIT,
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use basalt_doctor::{Answer, Answers, bundle};
 use basalt_model::member::Member;
 use basalt_port::clock;
+use basalt_port::doctor::NETWORKS_CHECK;
 use basalt_types::doctor::{Bundle, Checkup, Examined};
 use futures_util::future::{join, join_all};
 use http::StatusCode;
@@ -59,6 +60,16 @@ async fn collect(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
     if call.who.from_member {
         return Ok(own(call, path).await);
     }
+    let found = ask_members(call, path).await?;
+    if !found.checkup.findings.iter().any(|finding| finding.station == NETWORKS_CHECK) {
+        return Ok(found);
+    }
+    // Shortly after a join or the start of an agent, the other end of a tunnel may not be set up yet.
+    call.await_tunnels().await;
+    ask_members(call, path).await
+}
+
+async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
     let (me, target) = (call.me(), call.target());
     let chosen = call.other_target()?;
     let others = call.view.members.values().filter(|member| member.id != me);

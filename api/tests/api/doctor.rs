@@ -1,24 +1,36 @@
 //! `/1.0/doctor` and `/1.0/support-bundle`.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use basalt_model::{NodeId, StateView};
-use basalt_port::HostFacts;
-use basalt_port::doctor::Doctor;
+use basalt_port::doctor::{Doctor, NETWORKS_CHECK};
+use basalt_port::{HostFacts, HostPart};
 use basalt_types::diagnosis::Finding;
-use basalt_types::doctor::{Checkup, Link, WARNING};
+use basalt_types::doctor::{Checkup, ERROR, Link, WARNING};
 use serde_json::{Value, json};
 
+use crate::ports::FakeTelemetry;
 use crate::world::World;
 
+/// A key of the server that makes the tunnels `late`, until somebody has waited for them, or `broken`.
+const TUNNELS: &str = "user.tunnels";
+
 /// A host with low limits, which reaches all members.
-pub(crate) struct FakeDoctor;
+pub(crate) struct FakeDoctor {
+    pub(crate) telemetry: Arc<FakeTelemetry>,
+}
 
 #[async_trait]
 impl Doctor for FakeDoctor {
-    async fn examine(&self, _view: &StateView, _facts: &HostFacts) -> Checkup {
-        Checkup { findings: vec![Finding::new(WARNING, "limits", "low", "raise them")], ..Checkup::default() }
+    async fn examine(&self, view: &StateView, _facts: &HostFacts) -> Checkup {
+        let mut findings = vec![Finding::new(WARNING, "limits", "low", "raise them")];
+        let is_awaited = self.telemetry.2.lock().unwrap().contains(&(HostPart::Tunnels, view.version));
+        if view.config.get(TUNNELS).is_some_and(|state| state == "broken" || !is_awaited) {
+            findings.push(Finding::new(ERROR, NETWORKS_CHECK, "no answer", "open the port"));
+        }
+        Checkup { findings, ..Checkup::default() }
     }
 
     async fn link(&self, _cluster_address: &str, _api_address: &str) -> Link {
@@ -53,6 +65,23 @@ async fn every_member_is_asked_also_without_a_quorum() {
     let all = client.get("/1.0/doctor").await.ok();
     assert_eq!(found(&all), ["error members node3", "error quorum ", "warning limits node1", "warning limits node2"]);
     assert_eq!(all["healthy"], false);
+}
+
+#[tokio::test]
+async fn a_tunnel_is_reported_only_after_all_members_have_set_it_up() {
+    let world = World::of(3).await;
+    let client = world.client();
+    let waits = || world.telemetry.2.lock().unwrap().iter().filter(|(part, _)| *part == HostPart::Tunnels).count();
+    client.get("/1.0/doctor").await.ok();
+    assert_eq!(waits(), 0, "nothing was found, so nobody waits");
+
+    client.patch("/1.0", json!({"config": {TUNNELS: "late"}})).await.ok();
+    assert_eq!(found(&client.get("/1.0/doctor?target=node2").await.ok()), ["warning limits node2"]);
+    assert_eq!(waits(), 3, "any member can be the other end");
+
+    client.patch("/1.0", json!({"config": {TUNNELS: "broken"}})).await.ok();
+    let checkup = client.get("/1.0/doctor?target=node2").await.ok();
+    assert_eq!(found(&checkup), ["error networks node2", "warning limits node2"]);
 }
 
 #[tokio::test]

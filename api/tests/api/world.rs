@@ -258,7 +258,7 @@ impl World {
                 backup_targets: Arc::new(FakeBackupTargets::new(cluster.clone(), held.clone())),
                 telemetry: telemetry.clone(),
                 diagnostics: diagnostics.clone(),
-                doctor: Arc::new(FakeDoctor),
+                doctor: Arc::new(FakeDoctor { telemetry: telemetry.clone() }),
                 membership: Arc::new(Facts(cluster.clone())),
                 https: remotes.clone(),
                 version: "0.1.0".into(),

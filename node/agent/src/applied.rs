@@ -11,6 +11,7 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub struct AppliedVersions {
     networks: watch::Sender<(Version, Errors)>,
+    tunnels: watch::Sender<Version>,
     zones: watch::Sender<Version>,
 }
 
@@ -21,6 +22,13 @@ impl AppliedVersions {
     /// Records a complete pass over the networks.
     pub(super) fn networks_passed(&self, version: Version, errors: Errors) {
         self.networks.send_replace((version, errors));
+        self.tunnels_updated(version);
+    }
+
+    /// Records that this host has tried to set up the tunnels to the members of `version`.
+    pub(super) fn tunnels_updated(&self, version: Version) {
+        // Two tasks update the tunnels, and the one with the older state may end later.
+        self.tunnels.send_modify(|updated| *updated = version.max(*updated));
     }
 
     /// Records that the zones of `version` are served.
@@ -33,6 +41,11 @@ impl AppliedVersions {
         let mut passed = self.networks.subscribe();
         // The sender lives as long as this value, so this cannot fail.
         passed.wait_for(|(seen, _)| *seen >= version).await.map(|pass| pass.1.clone()).unwrap_or_default()
+    }
+
+    /// Waits until this host has tried to set up the tunnels to the members of `version`.
+    pub async fn tunnels(&self, version: Version) {
+        let _ = self.tunnels.subscribe().wait_for(|updated| *updated >= version).await;
     }
 
     /// Waits until the zones of `version` are served.
@@ -108,6 +121,18 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn tunnels_follow_the_latest_of_passes_and_updates() {
+        let applied = AppliedVersions::default();
+        let is_reached = |version: u64| applied.tunnels(Version(version)).now_or_never().is_some();
+        assert!(!is_reached(1));
+        applied.networks_passed(Version(3), Errors::new());
+        assert_eq!([3, 4].map(is_reached), [true, false]);
+        applied.tunnels_updated(Version(6));
+        applied.networks_passed(Version(5), Errors::new());
+        assert_eq!([6, 7].map(is_reached), [true, false]);
+    }
 
     #[test]
     fn a_version_waits_only_for_the_guests_that_it_has_changed() {

@@ -9,7 +9,7 @@ use basalt_backup::targets::BackupTargets;
 use basalt_host_checks::{DEADLINE, Host};
 use basalt_model::{NetworkName, StateView};
 use basalt_port::HostFacts;
-use basalt_port::doctor::Doctor;
+use basalt_port::doctor::{Doctor, NETWORKS_CHECK};
 use basalt_runtime::{HostRunner, chain, fs};
 use basalt_storage::image::reserve;
 use basalt_types::diagnosis::Finding;
@@ -43,7 +43,7 @@ impl NodeDoctor {
             let (check, remedy) = if why.contains("the firewall table") {
                 ("firewall", "change this on the member: see firewall.md")
             } else {
-                ("networks", "change this on the member: see networks.md")
+                (NETWORKS_CHECK, "change this on the member: see networks.md")
             };
             Finding::new(ERROR, check, format!("network {network}: {why}"), remedy)
         };
@@ -56,13 +56,13 @@ impl NodeDoctor {
         let silent = match self.networks.unreachable_members(view, me).await {
             Ok(silent) if silent.is_empty() => return None,
             Ok(silent) => silent,
-            Err(why) => return Some(Finding::new(ERROR, "networks", why, "see `journalctl -u basaltd`")),
+            Err(why) => return Some(Finding::new(ERROR, NETWORKS_CHECK, why, "see `journalctl -u basaltd`")),
         };
         let names: Vec<&str> = silent.iter().filter_map(|id| Some(view.members.get(id)?.name.as_str())).collect();
         let what = format!("test packets through the tunnel to {} get no answer", names.join(", "));
         let remedy = "allow UDP port 8444 between the members, for packets of the full MTU. If a host has two \
                       interfaces on their LAN, set net.ipv4.conf.all.arp_ignore=1 on it: see networks.md";
-        Some(Finding::new(ERROR, "networks", what, remedy))
+        Some(Finding::new(ERROR, NETWORKS_CHECK, what, remedy))
     }
 
     async fn backup_keys(&self, view: &StateView) -> Vec<Finding> {
@@ -88,7 +88,7 @@ impl Doctor for NodeDoctor {
             tokio::join!(host, self.obstacles(), self.broken_tunnels(view), timeout(DEADLINE, self.backup_keys(view)));
         if let Some(found) = obstacles {
             checkup.add("firewall", []);
-            checkup.add("networks", found.into_iter().chain(tunnels));
+            checkup.add(NETWORKS_CHECK, found.into_iter().chain(tunnels));
         }
         checkup.findings.extend(keys.unwrap_or_else(|_| {
             let what = "the keys and logins of backup targets cannot be read in time";

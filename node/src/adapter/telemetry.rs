@@ -134,6 +134,10 @@ impl Telemetry for NodeTelemetry {
                 }
                 Ok(errors.map(|(network, why)| (NetworkKey::in_default(network), why)).collect())
             }
+            HostPart::Tunnels => {
+                applied.tunnels(version).await;
+                Ok(BTreeMap::new())
+            }
             HostPart::Zones => {
                 applied.zones(version).await;
                 Ok(BTreeMap::new())

@@ -1,2 +1,2 @@
 # shellcheck shell=bash
-page 'basalt doctor' retry
+page 'basalt doctor'

@@ -1,3 +1,3 @@
 # shellcheck shell=bash
 create web
-page 'basalt doctor' retry
+page 'basalt doctor'
