@@ -3,6 +3,7 @@
 
 use basalt_model::Command;
 use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Report, UNRESPONSIVE};
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -97,4 +98,17 @@ async fn a_device_may_be_named_after_its_path() {
     let devices = json!({"/dev/mem": {"type": "unix-char", "path": "/dev/mem"}});
     client.post("/1.0/profiles", json!({"name": "raw", "devices": devices})).await.ok();
     assert_eq!(client.get("/1.0/profiles/raw").await.ok()["devices"], devices);
+}
+
+#[tokio::test]
+async fn a_guest_whose_engine_hangs_is_not_shown_as_running() {
+    let world = World::of(1).await;
+    world.create("web", true).await;
+    let state = world.state();
+    let instance = state.instances.values().next().unwrap();
+    for (reason, status) in [(Some(UNRESPONSIVE.to_owned()), "Error"), (None, "Running")] {
+        let report = Report { reason, ..instance.report.clone().unwrap() };
+        world.propose(Command::Instance(InstanceCommand::Report { id: instance.id, report })).await;
+        assert_eq!(world.client().get("/1.0/instances/web").await.ok()["status"], status);
+    }
 }

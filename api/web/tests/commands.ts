@@ -9,6 +9,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
+import { createInstance, creationBody, INITIAL, targetOf } from "../src/actions/catalog/create.ts";
+import { addDevice } from "../src/actions/catalog/device.ts";
 import { type ApiRequest, commandOf, type Declared, inputOf, requestsOf, type Target } from "../src/actions/define.ts";
 import { members, program } from "./support/cluster.ts";
 
@@ -120,3 +122,36 @@ for (const file of globSync("src/actions/catalog/*.ts").sort()) {
     });
   }
 }
+
+test("a new instance with another pool or network keeps the size and the filters of its profiles", () => {
+  const root = { type: "disk", path: "/", pool: "default", size: "9GiB", "limits.max": "50MB" };
+  const filters = { "security.acls": "web", "security.ipv4_filtering": "true", "limits.max": "10Mbit" };
+  const eth0 = { type: "nic", name: "eth0", network: "basaltbr0", ...filters };
+  const overridden = { root: { ...root, size: "1GiB" }, eth0: { type: "nic", network: "open" } };
+  const profiles = [overridden, { root, eth0 }].map((devices) => ({ config: {}, devices }));
+  const target = targetOf("default", profiles);
+  const devicesWith = (choices: Partial<typeof INITIAL>) => creationBody(target, { ...INITIAL, ...choices }).devices;
+
+  const fields = createInstance.fields?.(target, INITIAL) ?? [];
+  const size = fields.find((field) => field && field.name === "size");
+  assert.equal(Object(size).placeholder, "9GiB (from the profiles)");
+  assert.deepEqual(devicesWith({}), {});
+  assert.deepEqual(devicesWith({ pool: "fast" }), { root: { ...root, pool: "fast" } });
+  assert.deepEqual(devicesWith({ size: "20GiB" }), { root: { ...root, size: "20GiB" } });
+  assert.deepEqual(devicesWith({ network: "lan" }), { eth0: { ...eth0, network: "lan" } });
+
+  const unmanaged = { eth0: { type: "nic", nictype: "bridged", parent: "br0", ...filters } };
+  const onBridge = targetOf("default", [{ config: {}, devices: unmanaged }]);
+  assert.deepEqual(creationBody(onBridge, { ...INITIAL, network: "lan" }).devices, {
+    eth0: { ...eth0, network: "lan" },
+  });
+});
+
+test("a new device does not replace one that somebody has added meanwhile", () => {
+  const { target, input } = addDevice.example;
+  const [added] = requestsOf(addDevice, target, inputOf(addDevice, target, input));
+  const filtered = { type: "nic", network: "lan", "security.ipv4_filtering": "true" };
+  const revise = (devices: object) => added?.revise?.(Object({ devices }));
+  assert.deepEqual(revise({ other: filtered }), { devices: { lan: { type: "nic", network: "lan" } } });
+  assert.throws(() => revise({ lan: filtered }), /somebody has just set the device lan/);
+});

@@ -232,3 +232,17 @@ impl Peers for PeerClient {
         Ok(Response::from_parts(head, Body::new(body)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_connection_that_is_cut_off_is_explained_without_the_text_of_the_library() {
+        let cut_off = io::Error::new(io::ErrorKind::UnexpectedEof, "peer closed connection: https://docs.rs/rustls");
+        assert_eq!(cause(&cut_off), "it closed the connection, possibly for a restart");
+        assert_eq!(cause(&io::Error::other("no route")), "no route");
+    }
+}

@@ -279,6 +279,18 @@ fn forwards(bed: &Testbed) {
     run(bed, &format!("move web --target {}", third.name));
     works_from_everywhere();
 
+    // A deleted instance comes back with its addresses, here on another member.
+    let addresses = leases(bed, "web");
+    let file = bed.dir().join("web.tar").display().to_string();
+    run(bed, "stop --force web");
+    run(bed, &format!("export web {file} --compression none"));
+    run(bed, "delete web");
+    run(bed, &format!("import {file} --target {}", second.name));
+    run(bed, "start web");
+    assert_eq!(leases(bed, "web"), addresses);
+    assert_eq!(address(&api, "web"), addresses[0]);
+    soon("the forward works again", || fetches(&outside, &listen[0]) && fetches(&guest("a"), &listen[1]));
+
     // The ACL of the target sees the address of the client.
     let ingress = json!([{"action": "allow", "source": bed.fabric.gateway().to_string()}]);
     api.run("POST", "/1.0/network-acls", &json!({"name": "office", "ingress": ingress})).unwrap();

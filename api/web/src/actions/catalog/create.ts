@@ -15,6 +15,20 @@ export interface Creation {
   inherited?: Partial<Record<"cpu" | "memory" | "size" | "network", string | undefined>>;
 }
 
+/** A later profile overrides an earlier one. */
+export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "config" | "devices">[]): Creation {
+  const keys = Object.fromEntries(profiles.flatMap(({ config }) => Object.entries(config)));
+  const devices = Object.fromEntries(profiles.flatMap((profile) => Object.entries(profile.devices)));
+  const root = Object.values(devices).find(({ path }) => path === "/");
+  const inherited = {
+    cpu: keys["limits.cpu"],
+    memory: keys["limits.memory"],
+    size: root?.size,
+    network: devices.eth0?.network,
+  };
+  return { project, pool: root?.pool ?? "", devices: { ...devices, ...(root && { root }) }, inherited };
+}
+
 const none: Keys = {};
 
 export const INITIAL = {

@@ -7,8 +7,9 @@ import {
   createInstance,
   creationBody,
   INITIAL,
+  targetOf,
 } from "../../actions/catalog/create";
-import { request, type Schema, useAccess, useList, useRequest } from "../../api";
+import { request, useAccess, useList, useRequest } from "../../api";
 import { useProject } from "../../shell";
 import {
   Button,
@@ -78,20 +79,6 @@ function yamlError(yaml: string): Error | undefined {
   } catch (error) {
     return new Error(`yaml: ${messageOf(error)}`);
   }
-}
-
-/** A later profile overrides an earlier one. */
-function targetOf(project: string, profiles: Schema<"Profile">[]): Creation {
-  const keys = Object.fromEntries(profiles.flatMap(({ config }) => Object.entries(config)));
-  const devices = Object.fromEntries(profiles.flatMap((profile) => Object.entries(profile.devices)));
-  const root = Object.values(devices).find(({ path }) => path === "/");
-  const inherited = {
-    cpu: keys["limits.cpu"],
-    memory: keys["limits.memory"],
-    size: root?.size,
-    network: devices.eth0?.network,
-  };
-  return { project, pool: root?.pool ?? "", devices: { ...devices, ...(root && { root }) }, inherited };
 }
 
 export default function CreatePage() {
