@@ -22,7 +22,8 @@ impl Progress {
         self.is_move.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_move(&self) -> bool {
+    /// Whether the step was [marked as a move](Self::mark_as_move).
+    pub fn is_move(&self) -> bool {
         self.is_move.load(Ordering::Relaxed)
     }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+mod attributes;
 mod bases;
 mod imports;
 mod independence;
@@ -126,9 +127,25 @@ fn reflinked_files_come_back_beyond_their_limit() {
     run(node, &format!("file push {dir}/engine docker/engine"));
     with_files(node, "engine", "btrfs subvolume create $0.layer");
     run(node, "backup run nas docker");
+    run(node, &format!("export docker {dir}/docker.tar --compression none"));
+    run(node, "backup restore nas docker restored");
+    run(node, &format!("import {dir}/docker.tar imported"));
+    // The root of every subvolume has this inode number.
+    assert_eq!(with_files(node, "engine", "stat -c %i $0.layer"), "256\n".repeat(3));
     run(node, "storage create plain dir");
-    let reported = stderr(node, "backup restore nas docker flat --storage plain", true);
-    assert!(reported.contains("1 Btrfs subvolumes were restored as plain directories"), "{reported}");
+    for line in ["backup restore nas docker flat".to_owned(), format!("import {dir}/docker.tar flat2")] {
+        let reported = stderr(node, &format!("{line} --storage plain"), true);
+        assert!(reported.contains("1 Btrfs subvolumes were restored as plain directories"), "{line}: {reported}");
+    }
+
+    // The copy of a volume grows with its source.
+    run(node, "storage volume create default source size=10MiB");
+    run(node, "storage volume copy default/source default/mirror");
+    run(node, "storage volume set default source size=64MiB");
+    run(node, &format!("storage volume file push {large} default source/filling"));
+    run(node, "storage volume copy default/source default/mirror --refresh");
+    assert_eq!(size(node, "storage volume get default mirror size"), 64 * MIB);
+    assert_eq!(with_files(node, "filling", &format!("cmp $0 {large}; echo same")), "same\n".repeat(2));
 }
 
 #[test]

@@ -55,6 +55,9 @@ pub trait BackupFile: Send {
     fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
         Vec::new()
     }
+    /// Makes the restore fail if the pool cannot store an attribute, because the original is about to be deleted. Only
+    /// the file of an instance without volumes is part of a move.
+    fn mark_as_move(&mut self) {}
     /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
 }

@@ -63,6 +63,7 @@ pub(super) async fn open(
         offer,
         snapshots,
         config: Config::default(),
+        progress: Progress::new(),
         incoming_volumes: node.incoming_volumes.clone(),
         rsync: node.rsync.clone(),
         scratch: node.sender.scratch(),
@@ -100,6 +101,7 @@ struct Transfer {
     answer: Header,
     snapshots: Vec<Offered>,
     config: Config,
+    progress: Progress,
     incoming_volumes: Arc<IncomingVolumes>,
     rsync: Rsync,
     scratch: Scratch,
@@ -113,6 +115,10 @@ impl Incoming for Transfer {
 
     fn keeps_hard_links(&self) -> bool {
         self.offer.session().is_some()
+    }
+
+    fn mark_as_move(&mut self) {
+        self.progress.mark_as_move();
     }
 
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
@@ -241,8 +247,7 @@ impl Content {
         let count = |bytes| add(&meter, bytes);
         let carry = async { tokio::try_join!(pass_out(from, out, &|_| ()), pass_in(input, to, &count)).map(drop) };
         let mut carry = std::pin::pin!(carry);
-        let progress = Progress::new();
-        let mut fetched = std::pin::pin!(fetch(&link, target, &options, &progress));
+        let mut fetched = std::pin::pin!(fetch(&link, target, &options, &self.transfer.progress));
         let lost = tokio::select! {
             fetched = &mut fetched => {
                 fetched?;

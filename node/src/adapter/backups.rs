@@ -113,7 +113,15 @@ impl Backups for NodeBackups {
         index::check(&index)?;
         let (ids, of_snapshots) = owners::of(&index)?;
         let file = SharedFile::new(file);
-        Ok(Box::new(Opened { file, index, subject, ids, of_snapshots, backups: self.clone() }))
+        Ok(Box::new(Opened {
+            file,
+            index,
+            subject,
+            ids,
+            of_snapshots,
+            progress: Progress::new(),
+            backups: self.clone(),
+        }))
     }
 }
 
@@ -143,6 +151,7 @@ struct Opened {
     subject: Subject,
     ids: Ids,
     of_snapshots: Vec<Ids>,
+    progress: Progress,
     backups: NodeBackups,
 }
 
@@ -156,12 +165,16 @@ impl BackupFile for Opened {
         enclosed::files(&backups, &self.file, &self.index)
     }
 
+    fn mark_as_move(&mut self) {
+        self.progress.mark_as_move();
+    }
+
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        let Opened { file, index, subject, ids, of_snapshots, backups } = *self;
+        let Opened { file, index, subject, ids, of_snapshots, progress, backups } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
         let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
-        Box::new(Rest { id, file, contents, growth, backups })
+        Box::new(Rest { id, file, contents, growth, progress, backups })
     }
 }
 
@@ -172,6 +185,7 @@ struct Rest {
     file: SharedFile,
     contents: Contents,
     growth: Growth,
+    progress: Progress,
     backups: NodeBackups,
 }
 
@@ -187,10 +201,9 @@ impl IncomingVolume for Rest {
 #[async_trait]
 impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { file, contents, growth, backups, .. } = *self;
+        let Rest { file, contents, growth, progress, backups, .. } = *self;
         let contents = Contents { largest_disk: growth::most(to, &growth), ..contents };
         let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
-        let progress = Progress::new();
         let restored = file.restore((store, PLACE), &growth::widened(store, to, &growth), &contents, &progress).await;
         backups.sender.pools.transfers.note_losses(to.id, &progress);
         growth::fit(store, to, growth, restored).await

@@ -3,6 +3,7 @@
 //! Sockets are left out: they mean nothing without a listener.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -12,11 +13,11 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use super::archive::{Archive, Entry, Kind, Layout};
-use crate::Progress;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::properties::Properties;
 use crate::shift::Unshift;
+use crate::{Error, Progress};
 
 /// Most extents of a file that readers accept; of a file with more, the smallest holes are stored as zeros.
 pub(super) const MAX_RUNS: usize = 4096;
@@ -178,6 +179,35 @@ pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
         Some(Errno::OPNOTSUPP) => true,
         Some(Errno::INVAL | Errno::ACCESS | Errno::PERM) => name.starts_with(b"security.") && !is_guest_xattr(name),
         Some(_) | None => false,
+    }
+}
+
+/// What a pool may be unable to store of a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Loss<'a> {
+    /// The extended attribute of this name.
+    Xattr(&'a [u8]),
+    Protection,
+}
+
+impl Loss<'_> {
+    /// Returns the error of a move, which must not lose anything of the file at `path`.
+    pub(crate) fn refusal(self, pool: &str, path: &Path) -> Error {
+        let path = path.display();
+        Error::invalid(
+            pool,
+            format!("cannot store {self} of {path}: move to another pool, or copy instead, which drops it"),
+        )
+    }
+}
+
+impl fmt::Display for Loss<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Loss::Xattr(name) if name.starts_with(b"system.posix_acl_") => f.write_str("the ACL"),
+            Loss::Xattr(name) => write!(f, "the attribute {}", String::from_utf8_lossy(name)),
+            Loss::Protection => f.write_str("the immutable or append-only flag"),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
 use super::error::{IMAGE, broken};
-use super::pack::{Fidelity, is_unsupported_xattr};
+use super::pack::{Fidelity, Loss, is_unsupported_xattr};
 use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
@@ -157,6 +157,7 @@ pub struct Unpacker<'a> {
     devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     xattr_refused: bool,
+    is_move: bool,
     /// Whether a new entry may inherit an ACL from its directory, which would grant what the original did not.
     has_default_acls: bool,
 }
@@ -173,8 +174,14 @@ impl<'a> Unpacker<'a> {
             subvolumes: NewSubvolumes::of(tree),
             devices: 0,
             xattr_refused: false,
+            is_move: false,
             has_default_acls: false,
         }
+    }
+
+    /// Makes an attribute that the pool cannot store an error, because the original is about to be deleted.
+    pub fn mark_as_move(&mut self) {
+        self.is_move = true;
     }
 
     /// Creates one member as the rules have decided.
@@ -249,8 +256,19 @@ impl<'a> Unpacker<'a> {
         let times = Timestamps { last_access: time, last_modification: time };
         self.context(path, fs::futimens(&file, &times))?;
         let flags = self.properties(member).flags();
-        if !flags.is_empty() {
-            self.context(path, crate::confined::flags::write(&file, flags))?;
+        if !flags.is_empty() && !self.context(path, crate::confined::flags::write(&file, flags))? {
+            self.lose(path, Loss::Protection)?;
+        }
+        Ok(())
+    }
+
+    /// Accepts that the pool cannot store an attribute of a member, unless this is a move.
+    fn lose(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
+        if self.is_move {
+            return Err(loss.refusal(self.place, path));
+        }
+        if !std::mem::replace(&mut self.xattr_refused, true) {
+            tracing::warn!(pool = self.place, %loss, "the file system does not support such attributes");
         }
         Ok(())
     }
@@ -312,10 +330,7 @@ impl<'a> Unpacker<'a> {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     mode &= acl::mode_limit(name, value);
-                    if !std::mem::replace(&mut self.xattr_refused, true) {
-                        let name = String::from_utf8_lossy(name);
-                        tracing::warn!(pool = self.place, %name, "the file system does not support such attributes");
-                    }
+                    self.lose(path, Loss::Xattr(name))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     return Err(Error::invalid(self.what, format!("{} has a broken attribute", path.display())));
@@ -349,7 +364,9 @@ impl<'a> Unpacker<'a> {
             let Some(Unfinished { modified, properties }) = self.directories.remove(&path) else { continue };
             let node = self.context(&path, self.tree.node(&path))?;
             self.context(&path, node.set_modified(modified))?;
-            self.context(&path, properties.apply(&node))?;
+            if !self.context(&path, properties.apply(&node))? {
+                self.lose(&path, Loss::Protection)?;
+            }
         }
         Ok(())
     }

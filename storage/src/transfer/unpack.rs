@@ -19,7 +19,7 @@ use super::record::{Meta, Record};
 use super::{STAMPS, broken};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree, acl};
 use crate::disk::IMAGES;
-use crate::image::pack::is_unsupported_xattr;
+use crate::image::pack::{Loss, is_unsupported_xattr};
 use crate::properties::{self, NewSubvolumes, Properties};
 use crate::{Attached, Error, Progress};
 use content::Target;
@@ -251,25 +251,16 @@ impl<'a> Unpacker<'a> {
 
     /// Takes the result of setting an entry's flags: whether it has those that protect it.
     fn check_protection(&mut self, meta: &Meta, stored: io::Result<bool>) -> Result<(), Error> {
-        if self.entry_context(&meta.name, stored)? {
-            Ok(())
-        } else {
-            self.lose(meta, "the immutable or append-only flag")
-        }
+        if self.entry_context(&meta.name, stored)? { Ok(()) } else { self.lose(meta, Loss::Protection) }
     }
 
     /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
-    fn lose(&mut self, meta: &Meta, attribute: &str) -> Result<(), Error> {
+    fn lose(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
         if self.progress.is_move() {
-            let path = self.path(&meta.name);
-            let why = format!(
-                "cannot store {attribute} of {}: move to another pool, or copy instead, which drops it",
-                path.display()
-            );
-            return Err(Error::invalid(self.place, why));
+            return Err(loss.refusal(self.place, &self.path(&meta.name)));
         }
         if !std::mem::replace(&mut self.xattr_refused, true) {
-            tracing::warn!(pool = self.place, attribute, "the file system does not support such attributes");
+            tracing::warn!(pool = self.place, %loss, "the file system does not support such attributes");
         }
         Ok(())
     }
@@ -280,12 +271,7 @@ impl<'a> Unpacker<'a> {
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
             match set(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
-                    let attribute = if name.starts_with(b"system.posix_acl_") {
-                        "the ACL".to_owned()
-                    } else {
-                        format!("the attribute {}", String::from_utf8_lossy(name))
-                    };
-                    self.lose(meta, &attribute)?;
+                    self.lose(meta, Loss::Xattr(name))?;
                     mode &= acl::mode_limit(name, value);
                 }
                 other => self.entry_context(&meta.name, other)?,

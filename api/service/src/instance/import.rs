@@ -80,7 +80,10 @@ impl std::fmt::Debug for Upload {
 
 /// Imports an instance with its volumes.
 pub async fn restore(call: Call, wanted: ImportOptions, upload: Upload, arrived: Option<Arrived>) -> Outcome {
-    let Upload { instance: file, volumes: mut volume_files, without_volumes, changes } = upload;
+    let Upload { instance: mut file, volumes: mut volume_files, without_volumes, changes } = upload;
+    if wanted.purpose == Purpose::Move {
+        file.mark_as_move();
+    }
     if volume_files.is_empty() && !without_volumes {
         volume_files = file.enclosed();
     }

@@ -185,6 +185,9 @@ impl Job {
     fn files(&self, state: State, tree: &Tree, reader: &mut Reader) -> Result<(), Error> {
         let ids = self.ids(state);
         let mut unpacker = Unpacker::new(tree, (WHAT, &self.place), WHOLE);
+        if self.progress.is_move() {
+            unpacker.mark_as_move();
+        }
         while let Some(mut member) = reader.member()? {
             let action = match self.layout.locate(&member.path).map_err(|why| refused(&member, why))? {
                 Place::Other => continue,

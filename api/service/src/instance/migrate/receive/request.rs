@@ -229,6 +229,9 @@ impl receive::ReceiveRequest for ReceiveRequest {
                        container with `basalt move`, or export and import it";
             return Err(Error::Refused(why.into()));
         }
+        if self.place.purpose == Purpose::Move {
+            incoming.mark_as_move();
+        }
         let (command, begun) = self.command(call, found, (chosen, obsolete))?;
         self.at_rest(call, &command)?;
         if let Some(((_, wanted), old)) = begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id)) {
