@@ -61,7 +61,11 @@ pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
             shown.subnets = Some(token.subnets.iter().map(ToString::to_string).collect());
             shown.maker = token.maker.as_ref().map(ToString::to_string);
             let is_refused = |maker: &IdentityId| view.access.rights(maker, &**view, clock::now()).is_none();
-            shown.maker_disabled = token.maker.as_ref().is_some_and(is_refused).then_some(true);
+            if view.access.awaits_login(id, &**view, clock::now()) {
+                shown.maker_logged_out = Some(true);
+            } else if token.maker.as_ref().is_some_and(is_refused) {
+                shown.maker_disabled = Some(true);
+            }
         }
     }
     shown

@@ -128,6 +128,15 @@ pub async fn identify(
         return Err(invalid());
     }
     check_source(&service.latest(), id, remote.ip())?;
+    // The login may have started on another member a moment ago.
+    let is_usable = |view: &StateView| (!view.access.awaits_login(id, &**view, clock::now())).then_some(());
+    if look_up(service, is_usable).await?.is_none() {
+        return Err(Error::Unauthenticated(
+            "this token belongs to a user of the identity provider, and works only while that user is logged in: \
+             log in to the console again, or ask an administrator for the token of a local user"
+                .into(),
+        ));
+    }
     Ok(identity::Identity::authenticated(id, None, remote.to_string()))
 }
 

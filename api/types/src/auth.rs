@@ -116,6 +116,9 @@ pub struct Identity {
     /// True if an API token is refused because its maker is disabled or has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maker_disabled: Option<bool>,
+    /// True if an API token is refused until its maker logs in again at the identity provider.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maker_logged_out: Option<bool>,
 }
 
 /// `PUT` of an identity; `PATCH` adds the groups. Missing fields are unchanged.

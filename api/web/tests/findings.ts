@@ -103,4 +103,5 @@ test("two pools on one disk count once", async () => {
 test("the token of a disabled user is not shown as active", async () => {
   assert.equal(await call("stateOf", { type: "bearer" }), "Active");
   assert.equal(await call("stateOf", { type: "bearer", maker_disabled: true }), "Disabled");
+  assert.equal(await call("stateOf", { type: "bearer", maker_logged_out: true }), "Suspended");
 });

@@ -79,6 +79,11 @@ impl Logins {
         self.open.get(id).filter(|login| login.identity == *identity).map(|login| login.expires_at)
     }
 
+    /// Returns the time at which the last login of an identity expires; `None` if it has none.
+    pub(crate) fn last_expiry(&self, identity: &IdentityId) -> Option<Timestamp> {
+        self.open.values().filter(|login| login.identity == *identity).map(|login| login.expires_at).max()
+    }
+
     /// Whether [`LoginCommand::DropExpired`] would remove anything.
     pub fn any_expired(&self, at: Timestamp) -> bool {
         self.open.values().any(|login| login.expires_at <= at) || self.links.values().any(|link| link.expires_at <= at)

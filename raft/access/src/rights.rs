@@ -121,7 +121,7 @@ impl Access {
     }
 
     /// Returns the rights of an identity; `None` if it is unknown, is disabled, has expired or belongs to a former
-    /// provider, or if it is a token whose maker has none.
+    /// provider, or if it is a token whose maker has none, or that [awaits a login](Access::awaits_login).
     pub fn rights(&self, id: &IdentityId, facts: &dyn Facts, now: Timestamp) -> Option<Rights> {
         let record = self.identities.get(id);
         if !self.knows(id, facts) || record.is_some_and(|identity| identity.disabled) {
@@ -134,9 +134,28 @@ impl Access {
             Some(Credential::Tls | Credential::Local(_)) | None => return Some(rights),
         };
         match &token.maker {
+            // The provider does not report that it has removed a user or changed its groups. Only a login shows that.
+            Some(maker) if maker.method == Method::Oidc => {
+                rights.within(&self.rights(maker, facts, now)?).expiring(self.logins.last_expiry(maker)?, now)?
+            }
             Some(maker) => rights.within(&self.rights(maker, facts, now)?),
             None => rights,
         }
         .expiring(token.expires_at, now)
+    }
+
+    /// Whether a token is refused only because it descends from a user of the identity provider who is not logged in.
+    pub fn awaits_login(&self, id: &IdentityId, facts: &dyn Facts, now: Timestamp) -> bool {
+        let Some(identity) = self.identities.get(id) else { return false };
+        let Credential::Bearer(token) = &identity.credential else { return false };
+        let Some(maker) = &token.maker else { return false };
+        let has_expired = token.expires_at != Timestamp::NEVER && token.expires_at <= now;
+        if identity.disabled || has_expired {
+            return false;
+        }
+        if maker.method != Method::Oidc {
+            return self.awaits_login(maker, facts, now);
+        }
+        self.rights(maker, facts, now).is_some() && self.logins.last_expiry(maker).is_none_or(|expiry| expiry <= now)
     }
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use super::tokens::{TOKENS, bearer};
-use super::{Caller, ME, group};
+use super::{Caller, LOGINS, ME, group};
 use crate::streams::next;
 use crate::world::{World, member};
 
@@ -71,6 +71,42 @@ async fn users_of_a_former_provider_lose_their_logins_tokens_and_streams() {
         token.get(ME).await.error(401);
         while next(&mut events).await.is_some() {}
     }
+}
+
+#[tokio::test]
+async fn tokens_work_only_while_their_user_is_logged_in() {
+    let world = World::of(1).await;
+    let stranger = Caller::stranger(&world, 0).await;
+    let user = user(&world).await;
+    let log_in = async || {
+        let link = basalt_auth::link::for_provider(&world.nodes[0].api, user.clone()).await.unwrap();
+        stranger.log_in(json!({"link": link})).await
+    };
+    let browser = log_in().await;
+    let token = bearer(&stranger, &browser.post(TOKENS, json!({"name": "ci"})).await.ok());
+    let child = bearer(&stranger, &token.post(TOKENS, json!({"name": "child"})).await.ok());
+    // A login that the token starts must not keep the token alive.
+    let link = token.post("/1.0/auth/links", json!({})).await.ok();
+    let derived = stranger.log_in(json!({"link": link["secret"]})).await;
+    let mut events = child.websocket("/1.0/events").await.unwrap();
+
+    browser.delete(&format!("{LOGINS}/current")).await.ok();
+    for (name, caller) in [("ci", &token), ("child", &child)] {
+        assert!(caller.get(ME).await.error(401).contains("log in to the console again"));
+        let shown = world.client().get(&format!("{TOKENS}/{name}")).await.ok();
+        assert_eq!(shown["maker_logged_out"], true);
+        assert_eq!(shown.get("maker_disabled"), None);
+    }
+    derived.get(ME).await.error(401);
+    while next(&mut events).await.is_some() {}
+
+    log_in().await;
+    let id = IdentityId::new(Method::Bearer, child.get(ME).await.ok()["id"].as_str().unwrap());
+    let state = world.state();
+    assert!(state.access.rights(&id, &*state, clock::now()).is_some());
+    let after_the_login = clock::now().plus_secs(12 * 3600);
+    assert_eq!(state.access.rights(&id, &*state, after_the_login), None);
+    assert!(state.access.awaits_login(&id, &*state, after_the_login));
 }
 
 #[tokio::test]

@@ -141,6 +141,8 @@ pub(super) fn state(identity: &Identity) -> &'static str {
         "expired"
     } else if identity.maker_disabled == Some(true) {
         "maker disabled"
+    } else if identity.maker_logged_out == Some(true) {
+        "maker logged out"
     } else {
         "enabled"
     }

@@ -6,7 +6,7 @@
 use anyhow::{Context as _, Result, ensure};
 use basalt_client::{Client, Path};
 use basalt_types::Map;
-use basalt_types::auth::Group;
+use basalt_types::auth::{Group, Identity};
 use basalt_types::certificate::Certificate;
 use basalt_types::instance::Full;
 use basalt_types::network::Network;
@@ -42,6 +42,7 @@ struct Inventory {
     pools: Vec<Pool>,
     certificates: Vec<Certificate>,
     groups: Vec<Group>,
+    api_tokens: Vec<Identity>,
     /// The names in trust tokens that do not expire.
     unlimited_tokens: Vec<String>,
 }
@@ -87,6 +88,7 @@ impl Inventory {
             pools: list(client, "storage-pools").await?,
             certificates: list(client, "certificates").await?,
             groups: list(client, "auth/groups").await?,
+            api_tokens: list(client, "auth/identities/bearer").await?,
             unlimited_tokens: token::without_expiry(client).await?,
         };
         // A tenant would get an incomplete list without an error.
@@ -97,6 +99,15 @@ impl Inventory {
     fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();
         self.check_certificates(&mut changes);
+        for token in &self.api_tokens {
+            if token.maker.as_ref().is_some_and(|maker| maker.starts_with("oidc/")) {
+                changes.push(Change {
+                    object: format!("API token {}", token.name),
+                    change: "it and the tokens made with it work only while its OpenID Connect user is logged in",
+                    remedy: "if a program needs it unattended, replace it with the token of a local user".to_owned(),
+                });
+            }
+        }
         for name in &self.unlimited_tokens {
             changes.push(Change {
                 object: format!("trust token {name}"),
@@ -374,10 +385,13 @@ mod tests {
             instances: from_value(instances).unwrap(),
             pools: from_value(json!([{"name": "default", "driver": "dir"}])).unwrap(),
             certificates: from_value(json!([{"name": "bob", "restricted": true, "projects": ["shop"]}])).unwrap(),
+            api_tokens: from_value(json!([{"name": "ci", "maker": "oidc/1"}, {"name": "cron", "maker": "local/ann"}]))
+                .unwrap(),
             ..Inventory::default()
         };
         let objects: Vec<String> = inventory.changes().into_iter().map(|change| change.object).collect();
         let expected = [
+            "API token ci",
             "client bob in project shop",
             "project tenant",
             "project tenant",

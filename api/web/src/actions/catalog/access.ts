@@ -347,7 +347,7 @@ export const createToken = onServer({
       name: "groups",
       label: "Groups",
       options: GROUPS,
-      help: "By default, your own. A token never has more rights than you.",
+      help: "By default, your own. A token never has more rights than you. With single sign-on, it works only while you are logged in.",
     },
     {
       name: "subnets",

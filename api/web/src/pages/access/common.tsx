@@ -38,14 +38,15 @@ export function placeOf(permission: Schema<"Permission">): string {
 
 export const describe = (permission: Schema<"Permission">) => `${permission.entitlement} on ${placeOf(permission)}`;
 
-export function stateOf({ disabled, maker_disabled, has_password, type, expires_at }: Identity) {
+export function stateOf({ disabled, maker_disabled, maker_logged_out, has_password, type, expires_at }: Identity) {
   const expiry = Date.parse(expires_at ?? "");
   if (disabled || maker_disabled) return "Disabled";
   if (expiry > 0 && expiry < Date.now()) return "Expired";
+  if (maker_logged_out) return "Suspended";
   return has_password === false || type.includes("pending") ? "Invited" : "Active";
 }
 
-const TONES = { Active: "good", Invited: "busy", Disabled: "neutral", Expired: "warning" } as const;
+const TONES = { Active: "good", Invited: "busy", Disabled: "neutral", Expired: "warning", Suspended: "warning" } as const;
 
 export function IdentityStatus({ identity }: { identity: Identity }) {
   return <Status tone={TONES[stateOf(identity)]}>{stateOf(identity)}</Status>;
