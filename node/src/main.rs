@@ -119,7 +119,7 @@ fn work_on_state(flags: &Flags, config: &Config) -> Option<anyhow::Result<String
         return Some(basalt_node::save_state(config, file));
     }
     if let Some(file) = &flags.restore_state {
-        return Some(basalt_node::restore_state(config, file));
+        return Some(basalt_node::restore_state(config, file, &flags.members));
     }
     if flags.recover_majority {
         return Some(basalt_node::recover_majority(config));

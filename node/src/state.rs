@@ -15,6 +15,7 @@ mod credentials;
 mod file;
 mod forget;
 mod grants;
+mod members;
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -68,8 +69,13 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
 }
 
 /// Restores this host as the member in a backup, and returns a message for the operator. The caller has locked the
-/// state directory.
-pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
+/// state directory. Of the other members, only the `confirmed` ones remain.
+pub(crate) fn restore(
+    state_dir: &Path,
+    options: &Options,
+    path: &Path,
+    confirmed: &[String],
+) -> anyhow::Result<String> {
     ensure!(
         NodeIdentity::load(&options.identity_dir)?.is_none(),
         "{} has the state of a cluster. To replace it, move its `raft` and `identity` directories elsewhere, and \
@@ -89,14 +95,15 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
         "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
          recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
          volume(s) at that time.\nAll other changes since the backup are reverted. Members keep the files of newer \
-         images in `images/forgotten`.{}",
+         images in `images/forgotten`.",
         member(&replica)?.name,
         position(&replica),
         replica.state.instances.len(),
         replica.state.volumes.len(),
-        others(&replica),
     );
     forget::outdated(&mut replica.state);
+    reported.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed)?);
+    reported.push_str(&others(&replica));
     let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
     reported.push_str(&credentials::advice(&disabled));
     reported.push_str(&grants::withdraw(&mut replica.state));

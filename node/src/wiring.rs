@@ -181,10 +181,11 @@ pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
 /// Makes this host the member that saved `file`, and the only voter. Returns what was done, and what to do next.
 ///
 /// # Errors
-/// The agent runs, this is a member, the file is damaged, or a majority answers.
-pub fn restore_state(config: &Config, file: &Path) -> anyhow::Result<String> {
+/// The agent runs, this is a member, the file is damaged, a majority answers, or `members` does not say which of the
+/// file's members remain.
+pub fn restore_state(config: &Config, file: &Path, members: &[String]) -> anyhow::Result<String> {
     let _lock = state_dir::prepare(&config.state_dir)?;
-    crate::state::restore(&config.state_dir, &raft_options(config), file)
+    crate::state::restore(&config.state_dir, &raft_options(config), file, members)
 }
 
 fn hand_over_when_unheard(raft: &Arc<RaftCluster>, services: &member::Services) {

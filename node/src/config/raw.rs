@@ -103,6 +103,9 @@ pub struct Flags {
     /// Make this host the member that saved the file, and the only voter, and exit
     #[arg(long, value_name = "FILE", group = "action")]
     pub restore_state: Option<PathBuf>,
+    /// With --restore-state: the members in the file that have not been removed since. All others are removed
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "restore_state")]
+    pub members: Vec<String>,
     /// Stop the guests of this host as at its shutdown, and exit (only while the agent does not run)
     #[arg(long, group = "action")]
     pub stop_guests: bool,

@@ -72,24 +72,38 @@ fn one_of_three_voters_goes_on() {
 }
 
 #[test]
-fn a_recovery_waits_for_a_member_that_may_have_newer_copies() {
+fn a_restore_keeps_only_confirmed_members_and_waits_for_their_copies() {
     require!(facility::testbed());
-    let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let node = &bed.nodes[0];
+    let bed = Testbed::cluster(&Options::fake(3)).unwrap();
+    let [node, kept, removed] = &bed.nodes[..] else { panic!("three nodes") };
     create(node, &format!("target={}", node.name), &json!({"name": "web", "source": {"type": "none"}}));
     recorded(node, 1, &["web"]);
     let file = bed.dir().join("backup");
     basaltd(node, &["--save-state", file.to_str().unwrap()]).unwrap();
     bed.nodes.iter().for_each(Node::kill);
     empty(node, POOLS);
-    basaltd(node, &["--restore-state", file.to_str().unwrap()]).unwrap();
+    let file = file.to_str().unwrap();
+    let confirmed = format!("{},{}", node.name, kept.name);
+    refuses(node, &["--restore-state", file], &format!("--members {confirmed},{}", removed.name));
+    refuses(node, &["--restore-state", file, "--members", "typo"], "has no member \"typo\"");
+    let advice = basaltd(node, &["--restore-state", file, "--members", &confirmed]).unwrap();
+    assert!(advice.contains(&format!("Removed members: {}.", removed.name)), "{advice}");
     start(node);
     add_profile(node, "later");
+    let members = [node, kept].map(|member| format!("/1.0/cluster/members/{}", member.name));
+    assert_eq!(node.api().get("/1.0/cluster/members").unwrap(), json!(members));
     let refusal =
         wait::until("the instance is found", TIMEOUT, || Ok(node.basalt(&["recover", "--yes"]).err())).unwrap();
     assert!(refusal.to_string().contains("may have newer copies"), "{refusal}");
     node.basalt(&["recover", "--yes", "--partial"]).unwrap();
     assert_eq!(node.api().get("/1.0/instances").unwrap(), json!(["/1.0/instances/web"]));
+
+    // Both still have their state and their keys.
+    removed.start().unwrap();
+    start(kept);
+    has_profiles(kept, &["default", "later"]);
+    let is_refused = || Ok(!removed.running() && removed.log_tail(50).contains("was removed from its cluster"));
+    wait::until_true("the unconfirmed member exits", TIMEOUT, is_refused).unwrap();
 }
 
 #[test]
@@ -262,7 +276,8 @@ fn each_command_can_be_repeated_after_a_kill() {
     add_profile(node, "kept");
     bed.nodes.iter().for_each(Node::kill);
     let file = bed.dir().join("backup");
-    let (save, restore) = (["--save-state", file.to_str().unwrap()], ["--restore-state", file.to_str().unwrap()]);
+    let save = ["--save-state", file.to_str().unwrap()];
+    let restore = ["--restore-state", file.to_str().unwrap(), "--members", &node.name];
     let works_alone = || {
         start(node);
         add_profile(node, "new");
