@@ -22,7 +22,9 @@ pub enum Reason {
     There,
     #[error("not in cluster group {0}")]
     NotInGroup(GroupName),
-    #[error("not in any cluster group that the project may use (restricted.cluster.groups)")]
+    #[error(
+        "not in any cluster group that the project may use (an administrator can change restricted.cluster.groups)"
+    )]
     ClosedToProject,
     #[error("offline")]
     Offline,

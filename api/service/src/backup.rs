@@ -150,9 +150,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     let key = &keys::project::RESTRICTED_BACKUPS;
     if project.is_some_and(|project| restriction::blocks(project, key)) {
         let project = owner.project().as_str();
-        return Err(Error::Forbidden(format!(
-            "{key}: project {project:?} does not allow backups: an administrator can set {key}=allow"
-        )));
+        return Err(Error::restricted(key.name(), &format!("project {project:?} does not allow backups")));
     }
     refuse(wait::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;

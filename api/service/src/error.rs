@@ -1,7 +1,7 @@
 //! Errors of requests and of long-running work. Users see the texts, in responses and in operations.
 
 use basalt_model::keys::InvalidKey;
-use basalt_model::{NodeId, ProposeError, ReadError, Rejected};
+use basalt_model::{NodeId, ProposeError, ReadError, Rejected, restriction};
 use basalt_port::PortError;
 
 /// Reason why a request or its work failed. Users see the text.
@@ -53,6 +53,11 @@ impl Error {
         Error::Invalid { field: field.into(), why: why.to_string() }
     }
 
+    /// Creates the refusal by the project restriction with this key, and says who can lift it.
+    pub(crate) fn restricted(key: &str, why: &str) -> Self {
+        Error::Forbidden(format!("{key}: {why}; {}", restriction::remedy(key)))
+    }
+
     /// Creates one error for all invalid keys of a configuration.
     pub fn keys(field: &str, wrong: &[InvalidKey]) -> Self {
         let why: Vec<String> = wrong.iter().map(ToString::to_string).collect();
@@ -81,7 +86,10 @@ impl From<Rejected> for Error {
             }
             Rejected::Busy(why) => Error::Refused(why),
             Rejected::Taken(why) => Error::Conflict(why),
-            Rejected::Invalid { field, why } => Error::Invalid { field, why },
+            Rejected::Invalid { field, why } => match restriction::remedy_for_field(&field) {
+                Some(remedy) => Error::Invalid { field, why: format!("{why}; {remedy}") },
+                None => Error::Invalid { field, why },
+            },
             Rejected::Stale(_) | Rejected::FeatureLevel { .. } => Error::Unavailable(rejected.to_string()),
             Rejected::Token(_) => Error::Forbidden(rejected.to_string()),
         }

@@ -47,7 +47,10 @@ pub(crate) fn host_path(properties: &basalt_types::Map) -> Option<&str> {
 pub(crate) fn check_allowed(view: &StateView, instance: &Instance, key: &Key<&'static str>) -> Result<(), Error> {
     let project = view.volume_project(&instance.project);
     if view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
-        return Err(Error::Forbidden(format!("{key}: project {:?} blocks this for its volumes", project.as_str())));
+        return Err(Error::restricted(
+            key.name(),
+            &format!("project {:?} blocks this for its volumes", project.as_str()),
+        ));
     }
     Ok(())
 }

@@ -105,23 +105,23 @@ async fn a_refusal_says_who_can_allow_the_request_and_with_which_key() {
     let world = World::of(1).await;
     let tenant = tenant(&world, json!({})).await;
     tenant.post(&format!("{VOLUMES}?project=lab"), json!({"name": "a"})).await.ok();
-    let profile = |config: serde_json::Value, device: serde_json::Value| json!({"name": "p", "config": config, "devices": {"extra": device}});
-    let with_key = |key: &str, value: &str| profile(json!({key: value}), json!({"type": "none"}));
-    let directory = profile(json!({}), json!({"type": "disk", "source": "/srv", "path": "/srv"}));
-    let interface = profile(json!({}), json!({"type": "nic", "nictype": "macvlan", "parent": "eth0"}));
-    let profiles = "/1.0/profiles?project=lab";
+    let instance = |config: Value, device: Value| json!({"name": "c", "source": {"type": "none"}, "config": config, "devices": {"extra": device}});
+    let with_key = |key: &str, value: &str| instance(json!({key: value}), json!({"type": "none"}));
+    let directory = instance(json!({}), json!({"type": "disk", "source": "/srv", "path": "/srv"}));
+    let interface = instance(json!({}), json!({"type": "nic", "nictype": "macvlan", "parent": "eth0"}));
+    let instances = "/1.0/instances?project=lab";
     let snapshots = format!("{VOLUMES}/a/snapshots?project=lab");
     let backups = format!("{VOLUMES}/a/backups?project=lab");
-    let instance = json!({"name": "c", "source": {"type": "none"}});
+    let plain = instance(json!({}), json!({"type": "none"}));
     for (path, body, status, step) in [
-        (profiles, with_key("security.privileged", "true"), 400, "set restricted.containers.privilege=allow"),
-        (profiles, with_key("security.nesting", "true"), 400, "set restricted.containers.nesting=allow"),
-        (profiles, with_key("linux.kernel_modules", "dummy"), 400, "set restricted.containers.lowlevel=allow"),
-        (profiles, directory, 400, "set restricted.devices.disk"),
-        (profiles, interface, 400, "set restricted.devices.nic"),
+        (instances, with_key("security.privileged", "true"), 400, "set restricted.containers.privilege=allow"),
+        (instances, with_key("security.nesting", "true"), 400, "set restricted.containers.nesting=allow"),
+        (instances, with_key("linux.kernel_modules", "dummy"), 400, "set restricted.containers.lowlevel=allow"),
+        (instances, directory, 400, "set restricted.devices.disk"),
+        (instances, interface, 400, "set restricted.devices.nic"),
         (snapshots.as_str(), json!({"name": "s"}), 403, "set restricted.snapshots=allow"),
         (backups.as_str(), json!({"name": "b"}), 403, "set restricted.backups=allow"),
-        ("/1.0/instances?project=lab&target=node1", instance, 403, "set restricted.cluster.target=allow"),
+        ("/1.0/instances?project=lab&target=node1", plain, 403, "set restricted.cluster.target=allow"),
     ] {
         let refused = tenant.post(path, body).await.error(status);
         assert!(refused.contains(&format!("an administrator can {step} on the project")), "{refused}");

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Config;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET, SNAPSHOTS_SCHEDULE};
+use basalt_model::keys::project::{RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS};
+use basalt_model::restriction::remedy;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::Volume;
 use basalt_model::warning::{Cause, Kind, Status, Warning};
@@ -68,8 +70,9 @@ impl Scheduled<'_> {
         };
         if are_blocked(view, self.volume.project()) {
             return Some(format!(
-                "project {} has restricted.backups=block: unset that, or {BACKUPS_TARGET}",
-                self.volume.project()
+                "project {} has {RESTRICTED_BACKUPS}=block: unset {BACKUPS_TARGET}, or {}",
+                self.volume.project(),
+                remedy(RESTRICTED_BACKUPS.name())
             ));
         }
         if !view.backup_targets.contains_key(&target) {
@@ -83,7 +86,8 @@ impl Scheduled<'_> {
         if !are_allowed(view, self.volume.project()) {
             let project = self.volume.project();
             return Some(format!(
-                "project {project} blocks snapshots: set restricted.snapshots=allow, or unset {SNAPSHOTS_SCHEDULE}"
+                "project {project} blocks snapshots: unset {SNAPSHOTS_SCHEDULE}, or {}",
+                remedy(RESTRICTED_SNAPSHOTS.name())
             ));
         }
         if is_at_limit(view, self.volume.project()) {

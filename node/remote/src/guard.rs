@@ -5,6 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use basalt_model::keys::project::RESTRICTED_IMAGES_SERVERS;
+use basalt_model::restriction::remedy;
 use basalt_port::remote::ServerPolicy;
 use ipnet::IpNet;
 
@@ -33,7 +34,8 @@ pub(super) fn judge(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
 pub(super) fn judge_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
     let Some(listed) = policy.listed.as_ref().filter(|_| !is_listed(url, policy)) else { return Ok(()) };
     let listed: Vec<&str> = listed.iter().map(String::as_str).collect();
-    Err(format!("is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}", listed.join(", ")))
+    let remedy = remedy(RESTRICTED_IMAGES_SERVERS.name());
+    Err(format!("is not in {RESTRICTED_IMAGES_SERVERS} of the project: use one of {}, or {remedy}", listed.join(", ")))
 }
 
 /// Checks an address of the server in `url`. The refusal omits it: a tenant need not learn what internal names resolve to.
@@ -41,7 +43,7 @@ pub(super) fn judge_for_project(url: &Url, address: IpAddr, policy: &ServerPolic
     if !policy.public_only || is_public(address) || is_listed(url, policy) {
         return Ok(());
     }
-    Err(format!("has a private address; {RESTRICTED_IMAGES_SERVERS} of the project can allow it"))
+    Err(format!("has a private address; {}", remedy(RESTRICTED_IMAGES_SERVERS.name())))
 }
 
 fn is_listed(url: &Url, policy: &ServerPolicy) -> bool {

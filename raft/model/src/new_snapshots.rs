@@ -6,7 +6,7 @@
 use crate::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use crate::instance::Origin;
 use crate::keys::project::RESTRICTED_SNAPSHOTS;
-use crate::restriction::blocks;
+use crate::restriction::{blocks, remedy};
 use crate::{ClusterState, Command, ProjectName, volume};
 
 impl ClusterState {
@@ -15,13 +15,14 @@ impl ClusterState {
     /// # Errors
     /// Names the restriction and the alternatives.
     pub fn check_new_snapshots(&self, command: &Command) -> Result<(), String> {
-        let without = ", or leave them out: copy or export with --instance-only or --volume-only, or delete them first";
+        let without = ". To leave them out, copy or export with --instance-only or --volume-only, or delete them first";
         let gain = takes(self, command).map(|name| (name, "")).or_else(|| Some((receives(self, command)?, without)));
         let Some((name, alternative)) = gain else { return Ok(()) };
         let key = &RESTRICTED_SNAPSHOTS;
         if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
             let name = name.as_str();
-            return Err(format!("{key}: project {name:?} does not allow snapshots: set {key}=allow{alternative}"));
+            let remedy = remedy(key.name());
+            return Err(format!("{key}: project {name:?} does not allow snapshots; {remedy}{alternative}"));
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod host;
 mod ids;
 mod imposed;
 mod networks;
+mod remedy;
 
 use std::collections::BTreeSet;
 
@@ -28,6 +29,7 @@ use crate::{ClusterState, GroupName, NetworkName, NodeId, ProfileName, ProjectNa
 pub use given_networks::give_networks;
 pub(crate) use given_networks::give_networks_to_all;
 pub use networks::uplink_subnet;
+pub use remedy::{remedy, remedy_for_field};
 
 const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
 const UPLINKS: &str = project::RESTRICTED_NETWORKS_UPLINKS.name();
@@ -85,7 +87,9 @@ pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
 pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
     let Some(project) = state.projects.get(project) else { return Ok(()) };
     match devices::against_host_owners(project) {
-        Some(key) => Err(format!("{key} keeps virtual machines of this project from folders of their member")),
+        Some(key) => {
+            Err(format!("{key} keeps virtual machines of this project from folders of their member; {}", remedy(key)))
+        }
         None => Ok(()),
     }
 }

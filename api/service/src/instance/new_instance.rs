@@ -32,8 +32,12 @@ pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
     if open {
         Ok(wanted)
     } else {
-        let (name, key) = (project.name.as_str(), if matches!(wanted, Target::Group(_)) { "groups" } else { "target" });
-        Err(Error::Forbidden(format!("Project {name:?} does not allow this target: see restricted.cluster.{key}")))
+        let key = match wanted {
+            Target::Group(_) => keys::project::RESTRICTED_CLUSTER_GROUPS.name(),
+            Target::Any | Target::Member(_) => keys::project::RESTRICTED_CLUSTER_TARGET.name(),
+        };
+        let name = project.name.as_str();
+        Err(Error::restricted(key, &format!("project {name:?} does not allow this target: omit it")))
     }
 }
 

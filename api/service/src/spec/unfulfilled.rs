@@ -13,7 +13,7 @@ use basalt_model::keys::nic::{SECURITY_IPV4_FILTERING, SECURITY_IPV6_FILTERING, 
 use basalt_model::keys::project::RESTRICTED_DEVICES_NIC_FILTERING;
 use basalt_model::microvm::Fault;
 use basalt_model::profile::Profile;
-use basalt_model::{ClusterState, ProjectName};
+use basalt_model::{ClusterState, ProjectName, restriction};
 use basalt_types::Map;
 
 use super::vm::refuse;
@@ -116,10 +116,8 @@ fn unused_id_range(own: &Config, expanded: &Config) -> Option<Fault> {
 fn imposed_filter(own: &Map, expanded: &Map) -> Option<(&'static str, String)> {
     let still_off = filters_turned_off(expanded);
     let key = filters_turned_off(own).into_iter().find(|key| !still_off.contains(key))?;
-    Some((
-        key,
-        format!("the project requires this filter: unset the key, or set {RESTRICTED_DEVICES_NIC_FILTERING}=optional"),
-    ))
+    let remedy = restriction::remedy(RESTRICTED_DEVICES_NIC_FILTERING.name());
+    Some((key, format!("the project requires this filter: unset the key, or {remedy}")))
 }
 
 fn filters_turned_off(properties: &Map) -> Vec<&'static str> {

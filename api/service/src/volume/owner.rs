@@ -39,15 +39,14 @@ pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
         return Ok(());
     }
     if !is_open(call, owner) {
-        return Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")));
+        return Err(Error::restricted(RESTRICTED_CLUSTER_GROUPS.name(), "the project may not use this member"));
     }
     let (view, project, key) = (&call.view, call.project()?, &RESTRICTED_CLUSTER_TARGET);
     // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
     let has_instance = view.living_on(owner).any(|instance| instance.project == project);
     if !has_instance && view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {
-        return Err(Error::Forbidden(format!(
-            "{key}: the project may not choose this member: omit the target, or name the member of one of its instances"
-        )));
+        let why = "the project may not choose this member: omit the target, or name the member of one of its instances";
+        return Err(Error::restricted(key.name(), why));
     }
     Ok(())
 }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use basalt_driver::Disk;
 use basalt_model::device::{Drive, Mount};
+use basalt_model::keys::project::RESTRICTED_DEVICES_DISK_PATHS;
+use basalt_model::restriction::remedy;
 use basalt_runtime::fs;
 use basalt_step::StepError;
 
@@ -73,8 +75,8 @@ fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathB
         Ok(real)
     } else {
         Err(StepError::Refused(format!(
-            "device {device}: {source}: is outside the directories that the project may use \
-             (restricted.devices.disk.paths)"
+            "device {device}: {source}: is outside the directories that the project may use; {}",
+            remedy(RESTRICTED_DEVICES_DISK_PATHS.name())
         )))
     }
 }

@@ -3,7 +3,7 @@
 //! Unlike the other restrictions, apply does not check these: an upgraded project may have them, and could then change
 //! nothing else. The API refuses them as new values, and members refuse to start such a container.
 
-use super::blocks;
+use super::{blocks, remedy};
 use crate::instance::Config;
 use crate::keys::{instance, project};
 use crate::{ClusterState, ProjectName};
@@ -26,9 +26,8 @@ impl ClusterState {
         if instance::LIMITS_MEMORY_ENFORCE.of(config) == "soft" && project::LIMITS_MEMORY.of(&found.config).is_some() {
             escapes.push((instance::LIMITS_MEMORY_ENFORCE.name(), "exceed the memory quota"));
         }
-        let explain = |effect: &str| {
-            format!("would let the container {effect}: unset it, or set {permission}=allow on project {name}")
-        };
+        let explain =
+            |effect: &str| format!("would let the container {effect}: unset it, or {}", remedy(permission.name()));
         escapes.into_iter().map(|(key, effect)| (key, explain(effect))).collect()
     }
 }
