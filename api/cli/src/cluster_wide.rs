@@ -15,12 +15,19 @@ const COMMANDS: &[(&str, &str)] = &[
     ("auth token create", USE_GROUP),
     ("auth user create", USE_GROUP),
     ("web", "its link has all of your rights, so invite a user with `basalt auth user create` instead"),
+    ("auth group delete", OMIT),
+    ("auth group edit", OMIT),
+    ("auth group rename", OMIT),
     ("auth identity", OMIT),
     ("auth identity-provider-group", OMIT),
-    ("auth user reset", OMIT),
+    ("auth login", OMIT),
+    ("auth token", OMIT),
+    ("auth user", OMIT),
     ("backup target", OMIT),
     ("cluster", OMIT),
+    ("config trust edit", OMIT),
     ("config trust remove", OMIT),
+    ("config trust revoke-token", OMIT),
     ("init", OMIT),
     ("recover", OMIT),
     ("storage create", OMIT),
@@ -28,7 +35,9 @@ const COMMANDS: &[(&str, &str)] = &[
     ("storage edit", OMIT),
     ("storage set", OMIT),
     ("storage unset", OMIT),
+    ("trust edit", OMIT),
     ("trust remove", OMIT),
+    ("trust revoke-token", OMIT),
 ];
 
 /// The last words of commands that only read. Their result is true in every project.
@@ -38,10 +47,67 @@ const READING: [&str; 5] = ["get", "info", "list", "list-tokens", "show"];
 pub(crate) fn refusal(matches: &ArgMatches) -> Option<String> {
     let commands = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
     let words: Vec<&str> = commands.map(|(name, _)| name).collect();
+    refusal_for(&words)
+}
+
+fn refusal_for(words: &[&str]) -> Option<String> {
     if READING.contains(words.last()?) {
         return None;
     }
     let line = words.join(" ");
-    let (_, next_step) = COMMANDS.iter().find(|(start, _)| format!("{line} ").starts_with(&format!("{start} ")))?;
+    let (_, next_step) = COMMANDS.iter().find(|(start, _)| begins_with(&line, start))?;
     Some(format!("--project does not limit `basalt {line}`: {next_step}"))
+}
+
+fn begins_with(line: &str, start: &str) -> bool {
+    format!("{line} ").starts_with(&format!("{start} "))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::args::Cli;
+
+    /// The first words of commands that act in the project, or that check the option themselves.
+    const USE_THE_PROJECT: &str = "audit, auth group create, auth group permission, backup delete, backup file, \
+        backup restore, backup run, backup verify, config device, config edit, config metadata, config set, \
+        config template, config trust add-certificate, config trust token, config unset, console, copy, create, \
+        delete, exec, export, file, history, image, import, import-vm, launch, migration, monitor, move, network, \
+        pause, profile, publish, query, rebuild, rename, restart, resume, shell, snapshot, start, stop, \
+        storage volume, top, trust add-certificate, trust token, watch";
+    /// Those of commands that concern only the client, or that name their project or their object's id.
+    const NEED_NO_PROJECT: &str =
+        "backup key, completion, doctor, login, logout, manpage, operation, project, remote, version, warning";
+
+    fn command_lines(command: &clap::Command) -> Vec<String> {
+        let mut lines = Vec::new();
+        for below in command.get_subcommands() {
+            let name = below.get_name();
+            if below.has_subcommands() {
+                lines.extend(command_lines(below).iter().map(|rest| format!("{name} {rest}")));
+            } else {
+                lines.push(name.to_owned());
+            }
+        }
+        lines
+    }
+
+    #[test]
+    fn no_command_ignores_the_project_unnoticed() {
+        let lines = command_lines(&Cli::command());
+        let accepting: Vec<&str> = USE_THE_PROJECT.split(", ").chain(NEED_NO_PROJECT.split(", ")).collect();
+        let is_wrong = |line: &&String| {
+            let words: Vec<&str> = line.split(' ').collect();
+            let reads = words.last().is_some_and(|word| READING.contains(word));
+            let accepts = reads || accepting.iter().any(|start| begins_with(line, start));
+            accepts == refusal_for(&words).is_some()
+        };
+        let wrong: Vec<&String> = lines.iter().filter(is_wrong).collect();
+        assert!(wrong.is_empty(), "each must either use --project or refuse it: {wrong:?}");
+        let listed = COMMANDS.iter().map(|(start, _)| *start).chain(accepting);
+        let unknown: Vec<&str> = listed.filter(|start| !lines.iter().any(|line| begins_with(line, start))).collect();
+        assert!(unknown.is_empty(), "these commands do not exist: {unknown:?}");
+    }
 }
