@@ -67,6 +67,11 @@ fn token(bed: &Testbed, cli: &Cli) {
     assert!(String::from_utf8_lossy(&from_environment.stdout).contains("name: ci"), "{from_environment:?}");
     cli.run_with_input(&["login", "prod"], &token);
     assert!(cli.line(&["auth", "token", "list", "-f", "csv"]).starts_with("ci,admins,"));
+    for (action, state) in [("disable", ",maker disabled"), ("enable", ",enabled")] {
+        bed.nodes[1].basalt(&["auth", "identity", action, "local/alice"]).unwrap();
+        let listed = bed.nodes[1].basalt(&["auth", "token", "list", "-f", "csv"]).unwrap();
+        assert!(listed.trim_end().ends_with(state), "{listed}");
+    }
     // Follows an operation.
     cli.run(&["create", "--empty", "c1"]);
 
