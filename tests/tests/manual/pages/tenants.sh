@@ -1,6 +1,5 @@
 # shellcheck shell=bash
 needs btrfs
-replace size=500GiB size=1GiB
 page 'basalt storage create'
 page 'basalt project create'
 page 'basalt --project acme profile set'
