@@ -3,3 +3,4 @@
 mod group;
 mod limits;
 mod processes;
+mod warnings;
