@@ -46,7 +46,13 @@ export function stateOf({ disabled, maker_disabled, maker_logged_out, has_passwo
   return has_password === false || type.includes("pending") ? "Invited" : "Active";
 }
 
-const TONES = { Active: "good", Invited: "busy", Disabled: "neutral", Expired: "warning", Suspended: "warning" } as const;
+const TONES = {
+  Active: "good",
+  Invited: "busy",
+  Disabled: "neutral",
+  Expired: "warning",
+  Suspended: "warning",
+} as const;
 
 export function IdentityStatus({ identity }: { identity: Identity }) {
   return <Status tone={TONES[stateOf(identity)]}>{stateOf(identity)}</Status>;
