@@ -367,8 +367,12 @@ async fn a_refresh_that_would_leave_a_copied_volume_outdated_is_refused() {
     client.done(client.post(INSTANCES, copy.clone()).await).await;
     client.post(VOLUMES, json!({"name": "restored"})).await.ok();
     client.patch("/1.0/instances/db", json!({"devices": {"data": mount("restored")}})).await.ok();
-    let refused = client.post(INSTANCES, copy).await.error(400);
-    assert!(refused.contains("storage volume default/restored") && refused.contains("--device data,"), "{refused}");
+    let mut with_outdated_volume = copy.clone();
+    with_outdated_volume["devices"] = json!({"data": mount("trial-pgdata")});
+    for request in [copy, with_outdated_volume] {
+        let refused = client.post(INSTANCES, request).await.error(400);
+        assert!(refused.contains("storage volume default/restored") && refused.contains("--device data,"), "{refused}");
+    }
 }
 
 #[tokio::test]

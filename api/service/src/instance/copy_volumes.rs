@@ -310,13 +310,14 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
             let path = disk::PATH.text(properties);
             let at_path = present.values().find(|own| path.is_some() && disk::PATH.text(own) == path);
             let was_replaced = at_path.or(present.get(name)).is_some_and(|own| !is_automatic(own));
-            let is_requested =
-                body.devices.get(name).is_some_and(|asked| disk::SOURCE.text(asked) != disk::SOURCE.text(properties));
+            // The copy of an earlier volume of the source is no replacement: it would silently stay outdated.
+            let is_replacement =
+                |asked: &Map| disk::SOURCE.text(asked) != disk::SOURCE.text(properties) && !is_automatic(asked);
+            let is_requested = body.devices.get(name).is_some_and(is_replacement);
             if !was_replaced && !is_requested {
                 return Err(Error::Refused(format!(
                     "{} would not get the data of storage volume {}/{}, as it has no copy of its own. Make a new copy of {}, \
-                     or copy the volume and name it with `--device {name},source=VOLUME`. `--device {name},type=none` \
-                     leaves it out",
+                     or refresh without that data: `--device {name},type=none`",
                     copy.name, original.pool, original.name, source.name
                 )));
             }
