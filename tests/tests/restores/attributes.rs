@@ -56,7 +56,8 @@ fn a_move_to_another_cluster_keeps_all_attributes_or_fails() {
     assert_eq!(with_files(near, "ping", describe), original);
 
     cli.run(&["move", "near:c", "far:c", "--storage", "complete"]);
-    assert_eq!(with_files(far, "ping", describe), original);
+    let in_new_pool = format!("case $0 in */storage-pools/complete/*) {describe};; esac");
+    assert_eq!(with_files(far, "ping", &in_new_pool), original);
     // The original of a copy stays, so the copy may lack what its pool cannot store.
     run(far, &format!("import {directory}/c.tar imported"));
 }
