@@ -105,7 +105,7 @@ table! {
     SECURITY_ACLS_DEFAULT_INGRESS_ACTION: Key<&'static str> = "security.acls.default.ingress.action", ACTION, "reject",
         "Action for unmatched traffic to guests.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
-        "Whether the kernel logs unmatched traffic from guests.", live;
+        "Whether the kernel logs unmatched traffic to guests.", live;
     SECURITY_PROTECTED_SUBNETS: OptionalKey<Vec<IpNet>> = "security.protected_subnets", NETWORKS, "none",
         "Public subnets that guests of restricted projects must not reach, on any network.", live, since(LEVEL_11);
     TUNNEL_GROUP: Family = "tunnel.*.group", address::<IpAddr>(), "239.0.0.1",

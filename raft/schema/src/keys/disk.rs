@@ -56,7 +56,7 @@ table! {
         "Containers: whether files have the same user and group IDs as on the member. Otherwise, they belong to nobody \
          in an unprivileged container, except for those of raw.idmap.", since(LEVEL_9);
     SIZE: OptionalKey<u64> = "size", BYTES, "no limit; for virtual machines 10GiB, or the image size",
-        "Size of the root disk. A pool of plain directories (dir) does not limit containers.";
+        "Size of the root disk. A pool of plain directories (dir) does not limit containers.", live;
     SIZE_STATE: OptionalKey<u64> = "size.state", BYTES, "no limit",
         "VMs: maximum size of the saved memory, which is compressed. Root disk only.", live,
         since(LEVEL_9);
