@@ -66,18 +66,18 @@ demo: toolchain ## three members on this host, with containers, a VM and the web
 	@tests/packages.sh ovn || true
 	@tests/packages.sh vm || true
 ifeq ($(INSTALLED),)
-	@echo "[2/3] Building Basalt"
-	@# Optimising the client takes a tenth of the build, and saves 4 ms of each command.
-	@tests/progress.sh 14 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin demo --config profile.release.package.basalt.opt-level=0
+	@echo "[2/3] Building Basalt without optimisation, so it is slower than the programs of make deb"
+	@# With a test program, cargo selects the same features as for `make test`, which then reuses the dependencies.
+	@$(COMPILER) tests/progress.sh 8 $(CARGO) build $(ALL) --bins --test suites
 else
 	@echo "[2/3] Building the demo, which uses basaltd and basalt of $(INSTALLED)"
-	@tests/progress.sh 3 $(CARGO) build --release -p basalt-tests --bin demo
+	@tests/progress.sh 2 $(CARGO) build -p basalt-tests --bin demo
 endif
 	@echo "[3/3] Starting the cluster"
-	@BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/release) $(TARGET)/release/demo up $(TARGET)/demo
+	@BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/debug) $(TARGET)/debug/demo up $(TARGET)/demo
 
 demo-down: ## removes the demo and all its data
-	@test ! -x $(TARGET)/release/demo || $(TARGET)/release/demo down $(TARGET)/demo
+	@test ! -x $(TARGET)/debug/demo || $(TARGET)/debug/demo down $(TARGET)/demo
 
 web: $(BASALT_WEB_DIR)/manifest.json ## the web console, in target/web
 
