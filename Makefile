@@ -157,7 +157,7 @@ fuzz: rust-toolchain ## any input against the devices of microVMs and the storag
 	cd storage && for target in tar btrfs transfer; do $(CARGO) fuzz run --sanitizer none $$target -- \
 	    -max_total_time=$(or $(SECONDS),600) -timeout=10 -rss_limit_mb=512 || exit; done
 
-compat: rust-toolchain ## writes the results of the last tests into the table of clients in node/docs/clients.md
+compat: rust-toolchain ## writes the results of the last tests into the table of clients in tests/docs/clients.md
 	@$(CARGO) build -q $(ALL) --bins --test suites
 	@$(TARGET)/debug/compat write
 

@@ -1,11 +1,11 @@
-//! Which features work with which client, as found by the tests: the source of the table in `node/docs/clients.md`.
+//! Which features work with which client, as found by the tests: the source of the table in `tests/docs/clients.md`.
 //!
 //! ```text
 //!   test:  let _row = compat::row("exec: pty", Client::Lxc);     // this test decides that cell
 //!          ... asserts ...                                       // a panic makes it "no", otherwise it is "yes"
 //!             |
 //!             v
-//!   target/compat/lxc/exec-pty.TEST.json  --- bin/compat -->  node/docs/clients.md, between its two comments
+//!   target/compat/lxc/exec-pty.TEST.json  --- bin/compat -->  tests/docs/clients.md, between its two comments
 //! ```
 //!
 //! **Usage.** A feature is a short text, `topic: details` (`"snapshot: restore"`); the same text in another test or for

@@ -1,5 +1,5 @@
 //! The unmodified clients of LXD and Incus, as packaged by Debian, and our own, on a cluster of three real nodes,
-//! through a follower. Each feature is a row of the table in `node/docs/clients.md`.
+//! through a follower. Each feature is a row of the table in `tests/docs/clients.md`.
 //!
 //! In `make test`, each row runs with our own client and with one of the stock clients; `make deep` has the other one. Each
 //! test has a cluster of its own: forming one takes seconds, and the rows take minutes.

@@ -1,6 +1,6 @@
 //! OVN networks and everything that belongs to them, with the unmodified clients of LXD and Incus and our own: three
 //! real nodes that are chassis of one OVN, used through a follower. Each feature is a row of the table in
-//! `node/docs/clients.md`.
+//! `tests/docs/clients.md`.
 //!
 //! One cluster serves all clients, one after the other. Names contain the number of the client that uses them, and each
 //! client removes its objects. The suite `ovn` tests where packets go; here a few only show that a command has taken

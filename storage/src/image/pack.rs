@@ -196,7 +196,7 @@ impl Loss<'_> {
         let path = path.display();
         Error::invalid(
             pool,
-            format!("cannot store {self} of {path}: move to another pool, or copy instead, which drops it"),
+            format!("cannot store {self} of {path}: choose another pool, or export and import, which drops it"),
         )
     }
 }

@@ -28,7 +28,7 @@ fn main() -> ExitCode {
 }
 
 const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const PAGE: &str = "node/docs/clients.md";
+const PAGE: &str = "tests/docs/clients.md";
 
 /// Whether a feature is a string literal in the sources of the tests.
 fn declared(sources: &str) -> impl Fn(&str) -> bool {

@@ -60,4 +60,11 @@ fn a_move_to_another_cluster_keeps_all_attributes_or_fails() {
     assert_eq!(with_files(far, "ping", &in_new_pool), original);
     // The original of a copy stays, so the copy may lack what its pool cannot store.
     run(far, &format!("import {directory}/c.tar imported"));
+
+    run(near, "storage volume create data v");
+    run(near, &format!("storage volume file push {directory}/ping data v/tool"));
+    with_files(near, "tool", &set);
+    let refusal = cli.refused(&["storage", "volume", "move", "near:data/v", "far:data/v"]);
+    assert!(refusal.contains("cannot store the ACL of"), "{refusal}");
+    assert_eq!(with_files(near, "tool", "cat $0"), "program");
 }

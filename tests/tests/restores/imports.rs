@@ -205,7 +205,7 @@ fn nobody_gains_access_without_acls_on_zfs() {
     assert_eq!(with_files(node, "secret", &script), "660\n");
 
     let refused = stderr(node, "storage volume move full/data default/data", false);
-    assert!(refused.contains("ACL of rootfs/secret") && refused.contains("copy instead"), "{refused}");
+    assert!(refused.contains("ACL of rootfs/secret") && refused.contains("choose another pool"), "{refused}");
     run(node, "storage volume copy full/data default/copied");
     for (name, option) in [("plain", "--volume-only"), ("optimized", "--optimized-storage")] {
         run(node, &format!("storage volume export full data {dir}/{name}.tar.gz {option}"));

@@ -143,6 +143,8 @@ impl receive::ReceiveRequest for ReceiveRequest {
     }
 
     async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
+        // Clients send the move of a volume as a copy, and then delete the original.
+        incoming.mark_as_move();
         let offered = incoming.snapshots().to_vec();
         let chosen = if self.alone { Chosen::default() } else { self.choose(call, offered)? };
         let found = incoming.choose(&chosen.names, self.old.is_some()).await?;
