@@ -25,6 +25,7 @@ pub mod announce;
 mod ca_rotation;
 pub mod config;
 pub mod diagnose;
+pub mod host_checks;
 mod level_guard;
 pub mod log;
 pub mod peer;

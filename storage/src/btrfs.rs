@@ -15,6 +15,7 @@
 
 pub mod apply;
 mod counted;
+pub mod kernel;
 pub(crate) mod open;
 mod receive;
 mod send;
@@ -22,6 +23,6 @@ mod source;
 pub mod stream;
 mod subvolumes;
 
-use basalt_btrfs::call;
+use kernel::call;
 pub(crate) use open::{grow, open, probe, remove, take, update};
 pub(crate) use source::in_files;

@@ -30,6 +30,7 @@ pub mod rules;
 pub mod scan;
 mod squashfs;
 mod store;
+pub mod tarball;
 pub mod unpack;
 
 use crate::Progress;
@@ -37,7 +38,6 @@ use std::path::Path;
 use std::path::PathBuf;
 
 pub use self::scan::inspect;
-pub use basalt_tar as tarball;
 pub use limits::Limits;
 pub use metadata::ImageMetadata;
 pub use squashfs::readable as squashfs_readable;

@@ -30,6 +30,7 @@ pub mod btrfs;
 mod build;
 mod cancellation;
 mod changed_blocks;
+pub mod confined;
 pub mod copy;
 mod dir;
 pub mod disk;
@@ -57,7 +58,6 @@ mod zpool;
 pub mod fake;
 pub mod testing;
 
-pub use basalt_confined as confined;
 pub use build::{Build, Built};
 pub use changed_blocks::ChangedBlocks;
 pub use dir::{make_directory, make_empty};

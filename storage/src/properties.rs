@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 
-use basalt_btrfs::call;
+use crate::btrfs::kernel::call;
 use rustix::io::Errno;
 
 use crate::confined::flags::{Flags, PROTECTION};

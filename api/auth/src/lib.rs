@@ -1,7 +1,7 @@
 //! Requests about groups, identities and logins, in the style of `basalt_service`: one function per request, no HTTP.
 //!
 //! ```text
-//!   basalt_api --Call, typed request--> group, identity, ... --> commands of `basalt_access`
+//!   basalt_api --Call, typed request--> group, identity, ... --> commands of `basalt_model::access`
 //! ```
 //!
 //! **Invariants.** Nobody grants more than they have: see [`reach`].

@@ -26,6 +26,7 @@ pub mod certificate;
 pub mod cluster;
 pub mod cluster_address;
 mod context;
+pub mod doctor;
 mod download;
 mod error;
 pub mod etag;

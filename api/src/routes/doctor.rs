@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_doctor::{Answer, Answers, bundle};
 use basalt_model::member::Member;
 use basalt_port::clock;
 use basalt_port::doctor::NETWORKS_CHECK;
+use basalt_service::doctor::{Answer, Answers, bundle};
 use basalt_types::doctor::{Bundle, Checkup, Examined};
 use futures_util::future::{join, join_all};
 use http::StatusCode;
@@ -92,7 +92,8 @@ async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
         answers.insert(name, answer);
     }
     let (view, standing, target) = (call.view.clone(), call.tasks.cluster.standing(), target.map(str::to_owned));
-    let conclude = move || basalt_doctor::conclude(&view, &standing, &answers, target.as_deref(), clock::now());
+    let conclude =
+        move || basalt_service::doctor::conclude(&view, &standing, &answers, target.as_deref(), clock::now());
     let checkup = blocking(conclude).await?;
     Ok(Bundle { checkup, files })
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::host_checks::{DEADLINE, Host};
 use async_trait::async_trait;
 use basalt_agent::Networks;
 use basalt_backup::targets::BackupTargets;
-use basalt_host_checks::{DEADLINE, Host};
 use basalt_model::{NetworkName, StateView};
 use basalt_port::HostFacts;
 use basalt_port::doctor::{Doctor, NETWORKS_CHECK};
@@ -98,7 +98,7 @@ impl Doctor for NodeDoctor {
     }
 
     async fn link(&self, cluster_address: &str, api_address: &str) -> Link {
-        basalt_host_checks::link(cluster_address, api_address).await
+        crate::host_checks::link(cluster_address, api_address).await
     }
 
     fn log(&self) -> String {
@@ -110,7 +110,7 @@ impl Doctor for NodeDoctor {
 pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: bool) -> Checkup {
     let host = Host { root: "/".into(), state_dir: state_dir.to_owned(), facts, is_member };
     let (mut checkup, spare) =
-        tokio::join!(basalt_host_checks::examine(host, &HostRunner), timeout(DEADLINE, reserve::spare(state_dir)));
+        tokio::join!(crate::host_checks::examine(host, &HostRunner), timeout(DEADLINE, reserve::spare(state_dir)));
     let (severity, state) = match spare {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),
         Ok(Ok(spare)) if spare < LOW => (WARNING, "has less than 1GiB free beyond its reserve"),

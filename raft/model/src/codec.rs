@@ -1,8 +1,34 @@
-//! Decoders of commands and of the state.
+//! The encoding of commands, snapshots and messages between members: MessagePack, with the names of fields and variants.
+//!
+//! `rmp_serde` writes it, and our own reader reads it. The reader of `rmp_serde` is generated again for each field type,
+//! which made it the largest part of the program.
 
-pub use basalt_record::codec::{DecodeError, decode};
+mod reader;
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
 
 use crate::{ClusterState, Command};
+
+/// Bytes that are not the encoding of the requested type.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DecodeError(Box<str>);
+
+impl serde::de::Error for DecodeError {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        DecodeError(message.to_string().into())
+    }
+}
+
+/// Decodes the value at the start of `bytes`. Unknown fields are ignored, as a newer release may have added them.
+///
+/// # Errors
+/// The bytes are truncated, or encode another type.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    T::deserialize(&mut reader::Reader::new(bytes))
+}
 
 // These are not generic, so the code for the two large types is generated once, in this crate.
 
@@ -19,3 +45,6 @@ impl ClusterState {
         decode(bytes)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -14,6 +14,7 @@
 //!
 //! **Failure.** Refusals are the only failures. A panic in `apply` is a bug, and property tests look for it.
 
+pub mod access;
 pub mod acl;
 pub mod address_set;
 pub mod apply;
@@ -27,6 +28,7 @@ pub mod command;
 pub mod cpu;
 mod cpu_baseline;
 pub mod decision;
+pub mod device;
 pub mod evacuation;
 pub mod exposed_keys;
 pub mod failover;
@@ -47,6 +49,7 @@ pub mod port;
 pub mod profile;
 pub mod project;
 pub mod quota;
+pub mod rejected;
 pub mod restriction;
 mod root_size;
 pub mod secrets;
@@ -54,6 +57,7 @@ pub mod snapshot;
 pub mod snapshot_group;
 mod standby;
 pub mod state;
+pub mod table;
 pub mod target;
 pub mod testing;
 mod traffic;
@@ -64,9 +68,6 @@ pub mod warning;
 
 pub use address_set::SetKey;
 pub use apply::Applied;
-pub use basalt_access as access;
-pub use basalt_device as device;
-pub use basalt_record::{rejected, table};
 pub use basalt_schema::{
     architecture, cloud_init, generation, hardware, id, id_map, keys, kind, level, limit, mount, schedule,
 };

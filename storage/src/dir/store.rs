@@ -168,7 +168,7 @@ impl Volumes for DirStore {
         self.blocking("inspect file system", |inner| {
             let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.failed("look at", error))?;
             let readonly = readonly.then(|| "its file system is read-only".to_owned());
-            Ok(readonly.or_else(|| basalt_btrfs::devices::fault(&inner.base)))
+            Ok(readonly.or_else(|| crate::btrfs::kernel::devices::fault(&inner.base)))
         })
         .await
     }

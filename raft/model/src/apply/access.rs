@@ -1,6 +1,6 @@
-//! Groups, identities and logins, which `basalt_access` defines.
+//! Groups, identities and logins, which `crate::access` defines.
 
-use basalt_access::{AccessCommand, Facts, Permission, Role};
+use crate::access::{AccessCommand, Facts, Permission, Role};
 
 use super::Outcome;
 use crate::change::{Change, Held};

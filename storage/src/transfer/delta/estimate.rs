@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use basalt_btrfs::extents::Shared;
+use crate::btrfs::kernel::extents::Shared;
 
 use super::State;
 use super::compare::data_size;

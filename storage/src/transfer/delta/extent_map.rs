@@ -10,7 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use basalt_btrfs::extents::Extents;
+use crate::btrfs::kernel::extents::Extents;
 
 use super::content::{PIECE, sum};
 use super::known::Sum;

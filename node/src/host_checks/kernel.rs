@@ -1,0 +1,130 @@
+//! Modules, limits and features of the kernel.
+
+use basalt_types::diagnosis::Finding;
+use basalt_types::doctor::{ERROR, NOTE, WARNING};
+
+use crate::host_checks::host::Host;
+
+/// Modules that no driver probes, each with the severity and the effect of its absence.
+const MODULES: &[(&str, &str, &str)] = &[
+    ("bridge", ERROR, "networks cannot be created"),
+    ("veth", ERROR, "containers have no network"),
+    ("nf_tables", ERROR, "networks have no NAT and no firewall"),
+    ("vxlan", WARNING, "networks cannot span members without OVN"),
+    ("br_netfilter", WARNING, "guests with ACLs or in restricted projects do not start on bridges"),
+    ("vhost_net", NOTE, "the networks of VMs are slower"),
+];
+
+/// The settings of the package. The numbers are minimums.
+const LIMITS: &str = include_str!("../../debian/sysctl.d/50-basalt.conf");
+
+/// Whether a list in the format of `modules.dep` or `modules.builtin` has a module.
+fn lists(list: &str, module: &str) -> bool {
+    let files = list.lines().filter_map(|line| line.split(':').next()?.rsplit('/').next()?.split_once(".ko"));
+    files.map(|(name, _)| name).any(|name| name.len() == module.len() && name.replace('-', "_") == module)
+}
+
+fn installed(host: &Host, release: &str) -> String {
+    ["dep", "builtin"].map(|list| host.read(&format!("lib/modules/{release}/modules.{list}"))).join("\n")
+}
+
+pub(crate) fn modules(host: &Host) -> Vec<Finding> {
+    // This kernel cannot load modules, and does not list all that are built in.
+    if !host.has("proc/modules") {
+        return Vec::new();
+    }
+    let release = &host.facts.kernel_version;
+    let list = installed(host, release);
+    if list.trim().is_empty() {
+        let what = format!("the modules of the running kernel, {release}, are not installed: no more can be loaded");
+        return vec![Finding::new(
+            WARNING,
+            "modules",
+            what,
+            "if the kernel was upgraded, evacuate and reboot the host",
+        )];
+    }
+    let is_loaded = |module: &str| host.has(&format!("sys/module/{module}"));
+    let mut found = Vec::new();
+    for (module, severity, effect) in MODULES {
+        if !is_loaded(module) && !lists(&list, module) {
+            let what = format!("the kernel has no module {module}: {effect}");
+            let remedy = "boot the standard kernel of the distribution, or install its extra modules";
+            found.push(Finding::new(severity, "modules", what, remedy));
+        }
+    }
+    if is_loaded("zfs") {
+        found.extend(newer_kernels(host).iter().filter(|next| !lists(&installed(host, next), "zfs")).map(|next| {
+            let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
+            let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
+            Finding::new(WARNING, "modules", what, remedy)
+        }));
+    }
+    found
+}
+
+fn numbers(release: &str) -> Vec<u64> {
+    release.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
+}
+
+/// Returns the releases of the installed kernels that are newer than the running one.
+fn newer_kernels(host: &Host) -> Vec<String> {
+    let files = std::fs::read_dir(host.root.join("boot")).into_iter().flatten().flatten();
+    let releases = files.filter_map(|file| Some(file.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned()));
+    releases.filter(|release| numbers(release) > numbers(&host.facts.kernel_version)).collect()
+}
+
+pub(crate) fn limits(host: &Host) -> Vec<Finding> {
+    let low = |line: &str| {
+        let (name, least) = line.split_once(" = ")?;
+        let value: u64 = host.read(&format!("proc/sys/{}", name.replace('.', "/"))).trim().parse().ok()?;
+        (value < least.parse::<u64>().ok()?).then(|| format!("{name}={least} (now {value})"))
+    };
+    let low: Vec<String> = LIMITS.lines().filter_map(low).collect();
+    if low.is_empty() {
+        return Vec::new();
+    }
+    let what = "limits that all guests share are low, and may only last for a few dozen containers";
+    let remedy = format!("set these in a file in /etc/sysctl.d, and run `sysctl --system`: {}", low.join(", "));
+    vec![Finding::new(WARNING, "limits", what, remedy)]
+}
+
+/// The container driver reports missing controllers.
+pub(crate) fn cgroups(host: &Host) -> Vec<Finding> {
+    let what = "the host uses cgroup v1: soft memory limits and disk counters may not work, and the newest \
+                distributions do not boot in containers";
+    let remedy = "boot with systemd.unified_cgroup_hierarchy=1, unless old images need cgroup v1";
+    let is_old = host.facts.features.get("cgroup2") == Some(&false);
+    Vec::from_iter(is_old.then(|| Finding::new(NOTE, "cgroups", what, remedy)))
+}
+
+/// The container driver reports a missing parser.
+pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
+    if host.read("sys/module/apparmor/parameters/enabled").trim() != "Y" {
+        let what = "AppArmor is not enabled: containers, above all privileged ones, are less confined";
+        let remedy = "run `apt-get install apparmor`, and boot with apparmor=1 security=apparmor";
+        return vec![Finding::new(WARNING, "apparmor", what, remedy)];
+    }
+    // Before Linux 6.2, no profile that mediates sockets can allow locks on them. Ubuntu has its own code for Unix sockets.
+    let has = |feature: &str| host.has(&format!("sys/kernel/security/apparmor/features/{feature}"));
+    let denies_locks = has("network_v8") && !has("network/af_unix") && numbers(&host.facts.kernel_version) < vec![6, 2];
+    let what = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
+                PrivateNetwork=";
+    let remedy = "boot Linux 6.2 or later, such as linux-image-amd64 of bookworm-backports: see containers.md";
+    Vec::from_iter(denies_locks.then(|| Finding::new(WARNING, "apparmor", what, remedy)))
+}
+
+pub(crate) fn huge_pages(host: &Host) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (file, memory) in [("enabled", "private"), ("shmem_enabled", "shared")] {
+        let path = format!("sys/kernel/mm/transparent_hugepage/{file}");
+        let setting = host.read(&path);
+        if host.runs_vms() && (setting.contains("[never]") || setting.contains("[deny]")) {
+            let what = format!("VMs with {memory} memory get no transparent huge pages, and may be slower");
+            let value = if file == "enabled" { "madvise" } else { "advise" };
+            let remedy = format!("at each boot, run `echo {value} > /{path}`");
+            found.push(Finding::new(NOTE, "huge-pages", what, remedy));
+        }
+    }
+    found
+}

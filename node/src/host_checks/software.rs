@@ -1,0 +1,65 @@
+//! Engines, storage drivers and the programs that they run.
+
+use basalt_types::diagnosis::Finding;
+use basalt_types::doctor::{ERROR, NOTE, WARNING};
+
+use crate::host_checks::host::Host;
+
+/// Where programs are installed. The last three have virtiofsd.
+const DIRECTORIES: &[&str] = &[
+    "usr/local/bin",
+    "usr/local/sbin",
+    "usr/bin",
+    "usr/sbin",
+    "bin",
+    "sbin",
+    "usr/libexec",
+    "usr/lib/qemu",
+    "usr/lib",
+];
+
+/// A program, its package, and the severity and the effect of its absence.
+type Program = (&'static str, &'static str, &'static str, &'static str);
+
+const PROGRAMS: &[Program] = &[
+    ("nft", "nftables", ERROR, "networks cannot be set up"),
+    ("dnsmasq", "dnsmasq-base", ERROR, "bridges have no DHCP and no DNS"),
+    ("ip", "iproute2", WARNING, "some interfaces of containers cannot be set up"),
+    ("unsquashfs", "squashfs-tools", WARNING, "most container images cannot be unpacked"),
+    ("rsync", "rsync", WARNING, "instances cannot be copied from or to LXD and Incus"),
+];
+
+const FOR_VMS: &[Program] = &[
+    ("qemu-img", "qemu-utils", WARNING, "images of VMs cannot be unpacked"),
+    ("swtpm", "swtpm", NOTE, "VMs cannot have a TPM, which Windows 11 requires"),
+    ("virtiofsd", "virtiofsd", NOTE, "VMs cannot mount directories of the host"),
+];
+
+/// Reports what the drivers have found: LXC, cgroup controllers, QEMU, KVM, firmware and vsock among others.
+pub(crate) fn engines(host: &Host) -> Vec<Finding> {
+    let remedy = "basaltd detects this at its start: after the change, run `systemctl restart basaltd`";
+    let missing = host.facts.missing_facilities.iter();
+    let mut found: Vec<Finding> = missing.map(|what| Finding::new(WARNING, "engines", what, remedy)).collect();
+    if host.facts.drivers.is_empty() {
+        let remedy = "run `apt-get install lxc qemu-system-x86 ovmf`, then `systemctl restart basaltd`";
+        found.push(Finding::new(ERROR, "engines", "the host can run neither containers nor VMs", remedy));
+    }
+    let what = match host.facts.storage_drivers.get("zfs") {
+        None => "ZFS pools are not available",
+        Some(version) if version.starts_with("zfs-fuse") => "ZFS pools use zfs-fuse, which is slow and unmaintained",
+        Some(_) => return found,
+    };
+    let remedy = "for ZFS pools, run `apt-get install zfs-dkms zfsutils-linux`, then `systemctl restart basaltd`";
+    found.push(Finding::new(NOTE, "engines", what, remedy));
+    found
+}
+
+pub(crate) fn programs(host: &Host) -> Vec<Finding> {
+    let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has(&format!("{directory}/{name}")));
+    let needed = PROGRAMS.iter().chain(FOR_VMS.iter().filter(|_| host.runs_vms()));
+    let finding = |(name, package, severity, effect): &Program| {
+        let remedy = format!("run `apt-get install {package}`");
+        Finding::new(severity, "programs", format!("{name} is missing: {effect}"), remedy)
+    };
+    needed.filter(|(name, ..)| !is_installed(name)).map(finding).collect()
+}

@@ -1,0 +1,82 @@
+//! Identities, groups and logins, and the rights that follow from them: a part of the replicated state.
+//!
+//! ```text
+//!   login --> identity --> groups --> permissions (a role on the server or a project) --> needs of routes
+//!                '--> groups at its provider --^
+//! ```
+//!
+//! **Invariants.** Pure, like the rest of the state. Identities name only groups that exist, and groups only projects
+//! that exist. There is no deny rule: rights are the union of what is granted.
+//!
+//! **Failure.** A refused command changes nothing.
+
+mod command;
+pub mod group;
+pub mod identity;
+pub mod login;
+pub mod need;
+pub mod rights;
+pub mod role;
+
+use crate::table::Table;
+use basalt_schema::id::ProjectName;
+use serde::{Deserialize, Serialize};
+
+pub use basalt_schema::id::AuthGroupName;
+pub use command::AccessCommand;
+pub use group::{Group, ProviderGroup};
+pub use identity::{Credential, Identity, IdentityId, Method};
+pub use need::{Need, Needs};
+pub use rights::Rights;
+pub use role::{Permission, Role};
+
+/// Who may do what.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Access {
+    pub groups: Table<AuthGroupName, Group>,
+    /// By the name that the identity provider uses.
+    pub provider_groups: Table<String, ProviderGroup>,
+    pub identities: Table<IdentityId, Identity>,
+    pub logins: login::Logins,
+}
+
+impl Access {
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+            && self.provider_groups.is_empty()
+            && self.identities.is_empty()
+            && self.logins.is_empty()
+    }
+
+    /// Describes every invariant that is violated.
+    pub fn broken(&self, facts: &dyn Facts) -> Vec<String> {
+        let of_identities = self.identities.values().flat_map(|identity| &identity.groups);
+        let named = of_identities.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
+        let groups = named.filter(|name| !self.groups.contains_key(*name)).map(|name| format!("no group {name}"));
+        let granted = self.groups.values().flat_map(|group| &group.permissions).filter_map(|p| p.project.as_ref());
+        let projects = granted.filter(|name| !facts.has_project(name)).map(|name| format!("no project {name}"));
+        let makers = self.identities.values().filter_map(Identity::maker).filter(|id| !self.knows(id, facts));
+        groups.chain(projects).chain(makers.map(|id| format!("no identity {id}"))).collect()
+    }
+}
+
+/// What access depends on in the rest of the state.
+pub trait Facts {
+    fn has_project(&self, name: &ProjectName) -> bool;
+
+    /// Returns the projects that a project manager reaches.
+    fn tenants(&self) -> Vec<ProjectName>;
+
+    /// Returns the permissions that a certificate has without any group; `None` if it is not trusted.
+    fn certificate(&self, fingerprint: &str) -> Option<Vec<Permission>>;
+
+    /// Whether a token for adding a certificate has this id.
+    fn has_trust_token(&self, id: &str) -> bool;
+
+    /// Whether this is the issuer of the identity provider that is configured.
+    fn is_issuer(&self, issuer: &str) -> bool;
+}
+
+#[cfg(test)]
+mod tests;

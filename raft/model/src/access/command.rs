@@ -1,0 +1,103 @@
+//! Commands that change groups, identities and logins.
+
+use std::collections::BTreeSet;
+
+use crate::rejected::{Outcome, not_found};
+use basalt_schema::generation::{Expect, Generation, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::access::identity::Oidc;
+use crate::access::login::LoginCommand;
+use crate::access::{Access, AuthGroupName, Facts, Identity, IdentityId, Method, Permission};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessCommand {
+    PutGroup {
+        name: AuthGroupName,
+        expect: Expect,
+        description: String,
+        permissions: BTreeSet<Permission>,
+    },
+    RenameGroup {
+        name: AuthGroupName,
+        to: AuthGroupName,
+    },
+    RemoveGroup(AuthGroupName),
+    PutProviderGroup {
+        name: String,
+        expect: Expect,
+        groups: BTreeSet<AuthGroupName>,
+    },
+    RenameProviderGroup {
+        name: String,
+        to: String,
+    },
+    RemoveProviderGroup(String),
+    AddIdentity(Box<Identity>),
+    /// Disabling an identity also ends its logins.
+    UpdateIdentity {
+        id: IdentityId,
+        expect: Option<Generation>,
+        groups: BTreeSet<AuthGroupName>,
+        disabled: bool,
+    },
+    /// Removes an identity with its logins and tokens. A certificate is removed from the trust store instead.
+    RemoveIdentity(IdentityId),
+    /// Adds a provider's user without any group, or updates its name and its groups at the provider.
+    SeenAtProvider {
+        id: String,
+        name: String,
+        oidc: Oidc,
+        at: Timestamp,
+    },
+    Login(LoginCommand),
+}
+
+impl AccessCommand {
+    /// Applies the command.
+    ///
+    /// # Errors
+    /// Returns the refusal; nothing has changed.
+    pub fn apply(&self, access: &mut Access, facts: &dyn Facts) -> Outcome {
+        match self {
+            AccessCommand::PutGroup { name, expect, description, permissions } => {
+                access.put_group(name, *expect, description, permissions, facts)
+            }
+            AccessCommand::RenameGroup { name, to } => access.replace_group(name, Some(to)),
+            AccessCommand::RemoveGroup(name) => access.replace_group(name, None),
+            AccessCommand::PutProviderGroup { name, expect, groups } => {
+                access.put_provider_group(name, *expect, groups)
+            }
+            AccessCommand::RenameProviderGroup { name, to } => access.rename_provider_group(name, to),
+            AccessCommand::RemoveProviderGroup(name) => access.remove_provider_group(name),
+            AccessCommand::AddIdentity(identity) => access.add_identity(identity, facts),
+            AccessCommand::UpdateIdentity { id, expect, groups, disabled } => {
+                access.update_identity(id, *expect, groups, *disabled)
+            }
+            AccessCommand::RemoveIdentity(id) if id.method != Method::Tls && access.identities.contains_key(id) => {
+                access.forget(id);
+                Ok(())
+            }
+            AccessCommand::RemoveIdentity(id) => Err(not_found("identity", id)),
+            AccessCommand::SeenAtProvider { id, name, oidc, at } => access.seen_at_provider(id, name, oidc, *at),
+            AccessCommand::Login(command) => command.apply(access, facts),
+        }
+    }
+
+    /// Whether the command is accepted on a full disk, where it must remain possible to revoke access.
+    pub fn frees_space(&self) -> bool {
+        match self {
+            AccessCommand::RemoveGroup(_)
+            | AccessCommand::RemoveProviderGroup(_)
+            | AccessCommand::RemoveIdentity(_) => true,
+            AccessCommand::UpdateIdentity { disabled, .. } => *disabled,
+            AccessCommand::Login(command) => command.frees_space(),
+            AccessCommand::PutGroup { .. }
+            | AccessCommand::RenameGroup { .. }
+            | AccessCommand::PutProviderGroup { .. }
+            | AccessCommand::RenameProviderGroup { .. }
+            | AccessCommand::AddIdentity(_)
+            | AccessCommand::SeenAtProvider { .. } => false,
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Groups, which hold permissions, and the mappings from the groups of an identity provider to them.
+
+use std::collections::BTreeSet;
+
+use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
+use crate::table::Table;
+use basalt_schema::generation::{Expect, Generation};
+use basalt_schema::id::ProjectName;
+use serde::{Deserialize, Serialize};
+
+use crate::access::identity::{change, check_text};
+use crate::access::{Access, AuthGroupName, Facts, Permission};
+
+const PROVIDER_GROUP: &str = "identity provider group";
+
+/// Maximum length of a description, in bytes.
+const MAX_DESCRIPTION: usize = 4096;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    pub description: String,
+    pub permissions: BTreeSet<Permission>,
+    pub generation: Generation,
+}
+
+/// Groups that the members of a group at the identity provider belong to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderGroup {
+    pub groups: BTreeSet<AuthGroupName>,
+    pub generation: Generation,
+}
+
+fn rename<K: Ord + Clone + std::fmt::Display, V: Clone>(
+    table: &mut Table<K, V>,
+    what: &str,
+    name: &K,
+    to: &K,
+) -> Outcome {
+    let found = table.get(name).cloned().ok_or_else(|| not_found(what, name))?;
+    if table.contains_key(to) {
+        return Err(exists(what, to));
+    }
+    table.remove(name);
+    table.insert(to.clone(), found);
+    Ok(())
+}
+
+impl Access {
+    pub(crate) fn check_groups(&self, groups: &BTreeSet<AuthGroupName>) -> Outcome {
+        groups.iter().find(|name| !self.groups.contains_key(*name)).map_or(Ok(()), |name| Err(not_found("group", name)))
+    }
+
+    pub(crate) fn put_group(
+        &mut self,
+        name: &AuthGroupName,
+        expect: Expect,
+        description: &str,
+        permissions: &BTreeSet<Permission>,
+        facts: &dyn Facts,
+    ) -> Outcome {
+        let generation = next_generation("group", name, self.groups.get(name).map(|group| group.generation), expect)?;
+        if description.len() > MAX_DESCRIPTION {
+            return Err(invalid("description", format!("is longer than {MAX_DESCRIPTION} bytes")));
+        }
+        for Permission { project, role } in permissions {
+            if !Permission::roles(project.as_ref()).contains(role) {
+                return Err(invalid("permissions", format!("{} cannot be granted there", role.as_str())));
+            }
+            if let Some(project) = project.as_ref().filter(|project| !facts.has_project(project)) {
+                return Err(not_found("project", project));
+            }
+        }
+        let group = Group { description: description.into(), permissions: permissions.clone(), generation };
+        self.groups.insert(name.clone(), group);
+        Ok(())
+    }
+
+    /// Renames a group, or removes it. A later group of the same name does not inherit its members.
+    pub(crate) fn replace_group(&mut self, name: &AuthGroupName, to: Option<&AuthGroupName>) -> Outcome {
+        match to {
+            Some(to) => rename(&mut self.groups, "group", name, to)?,
+            None if self.groups.remove(name) => {}
+            None => return Err(not_found("group", name)),
+        }
+        let replace = |groups: &mut BTreeSet<AuthGroupName>, generation: &mut Generation| {
+            groups.remove(name);
+            groups.extend(to.cloned());
+            *generation = generation.next();
+        };
+        change(&mut self.identities, |i| i.groups.contains(name), |i| replace(&mut i.groups, &mut i.generation));
+        change(&mut self.provider_groups, |m| m.groups.contains(name), |m| replace(&mut m.groups, &mut m.generation));
+        Ok(())
+    }
+
+    /// Moves the permissions on a project to its new name, or removes them.
+    pub fn replace_project(&mut self, name: &ProjectName, to: Option<&ProjectName>) {
+        let on_it = |permission: &Permission| permission.project.as_ref() == Some(name);
+        let moved = |permission: &Permission| match on_it(permission) {
+            true => to.map(|to| Permission { project: Some(to.clone()), role: permission.role }),
+            false => Some(permission.clone()),
+        };
+        let replace = |group: &mut Group| {
+            group.permissions = group.permissions.iter().filter_map(moved).collect();
+            group.generation = group.generation.next();
+        };
+        change(&mut self.groups, |group| group.permissions.iter().any(on_it), replace);
+    }
+
+    pub(crate) fn put_provider_group(
+        &mut self,
+        name: &str,
+        expect: Expect,
+        groups: &BTreeSet<AuthGroupName>,
+    ) -> Outcome {
+        check_text("name", name)?;
+        let found = self.provider_groups.get(name).map(|mapping| mapping.generation);
+        let generation = next_generation(PROVIDER_GROUP, name, found, expect)?;
+        self.check_groups(groups)?;
+        self.provider_groups.insert(name.into(), ProviderGroup { groups: groups.clone(), generation });
+        Ok(())
+    }
+
+    pub(crate) fn rename_provider_group(&mut self, name: &str, to: &str) -> Outcome {
+        check_text("name", to)?;
+        rename(&mut self.provider_groups, PROVIDER_GROUP, &name.to_owned(), &to.to_owned())
+    }
+
+    pub(crate) fn remove_provider_group(&mut self, name: &str) -> Outcome {
+        if self.provider_groups.remove(name) { Ok(()) } else { Err(not_found(PROVIDER_GROUP, name)) }
+    }
+}

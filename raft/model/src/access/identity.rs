@@ -1,0 +1,278 @@
+//! Identities: certificates, users of an identity provider, local users and API tokens.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::rejected::{Outcome, exists, expect_generation, invalid, not_found};
+use crate::table::Table;
+use basalt_schema::generation::{Generation, Timestamp};
+use basalt_schema::id::Fingerprint;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::access::{Access, AuthGroupName, Facts};
+
+/// Number of a provider's users without any group that are kept. Anybody with an account there can become one.
+pub const MAX_WITHOUT_GROUPS: usize = 1000;
+/// Maximum length of a chain of tokens that made each other.
+const MAX_MAKERS: usize = 4;
+/// Maximum length of a name or an id, in bytes.
+const MAX_TEXT: usize = 255;
+
+/// How an identity authenticates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Method {
+    Tls,
+    Oidc,
+    Local,
+    Bearer,
+    /// The unix socket: always an administrator, and never stored.
+    Unix,
+}
+
+impl Method {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Method::Tls => "tls",
+            Method::Oidc => "oidc",
+            Method::Local => "local",
+            Method::Bearer => "bearer",
+            Method::Unix => "unix",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IdentityId {
+    pub method: Method,
+    /// A certificate's fingerprint (while it is pending, the id of its trust token), a hash of issuer and subject, a
+    /// user name, or the UUID of an API token.
+    pub id: String,
+}
+
+impl IdentityId {
+    pub fn new(method: Method, id: impl ToString) -> Self {
+        IdentityId { method, id: id.to_string() }
+    }
+}
+
+impl fmt::Display for IdentityId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.method.as_str(), self.id)
+    }
+}
+
+/// Record of an identity. A certificate has one only after it was given groups or was disabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub id: IdentityId,
+    /// Name to show. For a certificate, the name in the trust store is shown instead.
+    pub name: String,
+    pub groups: BTreeSet<AuthGroupName>,
+    pub disabled: bool,
+    pub created_at: Timestamp,
+    pub generation: Generation,
+    pub credential: Credential,
+}
+
+impl Identity {
+    /// Returns the identity that made this one, if this is a token.
+    pub fn maker(&self) -> Option<&IdentityId> {
+        match &self.credential {
+            Credential::Bearer(token) => token.maker.as_ref(),
+            Credential::Tls | Credential::Oidc(_) | Credential::Local(_) => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Credential {
+    /// The certificate is in the trust store.
+    Tls,
+    Oidc(Oidc),
+    Local(Local),
+    Bearer(Bearer),
+}
+
+impl Credential {
+    fn method(&self) -> Method {
+        match self {
+            Credential::Tls => Method::Tls,
+            Credential::Oidc(_) => Method::Oidc,
+            Credential::Local(_) => Method::Local,
+            Credential::Bearer(_) => Method::Bearer,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Oidc {
+    pub issuer: String,
+    pub subject: String,
+    /// Groups that the provider named when the user was last seen.
+    pub provider_groups: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Local {
+    /// `None` until the user has chosen a password.
+    pub password_hash: Option<Secret>,
+    pub totp_secret: Option<Secret>,
+    /// Time step of the last code that was accepted.
+    pub last_step: u64,
+    /// SHA-256 of the recovery codes that are unused.
+    pub recovery_codes: BTreeSet<Fingerprint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bearer {
+    /// SHA-256 of the token.
+    pub hash: Fingerprint,
+    /// `Timestamp::NEVER` for no expiry.
+    pub expires_at: Timestamp,
+    /// Source addresses that may use the token; empty for all.
+    pub subnets: Vec<IpNet>,
+    /// Identity whose present rights limit the token; `None` for the unix socket.
+    pub maker: Option<IdentityId>,
+}
+
+/// Text that `Debug` does not show.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// Checks a name or an id.
+pub(crate) fn check_text(field: &str, text: &str) -> Outcome {
+    if text.is_empty() || text.len() > MAX_TEXT || text.chars().any(char::is_control) {
+        return Err(invalid(field, format!("must be 1 to {MAX_TEXT} bytes long, without control characters")));
+    }
+    Ok(())
+}
+
+/// Changes the records for which `concerned` is true.
+pub(crate) fn change<K: Ord + Clone, V: Clone>(
+    table: &mut Table<K, V>,
+    concerned: impl Fn(&V) -> bool,
+    change: impl Fn(&mut V),
+) {
+    let keys: Vec<K> = table.iter().filter(|(_, record)| concerned(record)).map(|(key, _)| key.clone()).collect();
+    for key in keys {
+        table.get_mut(&key).into_iter().for_each(&change);
+    }
+}
+
+impl Access {
+    /// Whether an identity exists, with or without a record. A pending certificate does not exist yet.
+    pub fn knows(&self, id: &IdentityId, facts: &dyn Facts) -> bool {
+        match id.method {
+            Method::Unix => true,
+            Method::Tls => facts.certificate(&id.id).is_some(),
+            Method::Oidc | Method::Local | Method::Bearer => self.identities.contains_key(id),
+        }
+    }
+
+    pub(crate) fn add_identity(&mut self, identity: &Identity, facts: &dyn Facts) -> Outcome {
+        let id = &identity.id;
+        check_text("id", &id.id)?;
+        if identity.credential.method() != id.method {
+            return Err(invalid("credential", "does not match the authentication method"));
+        }
+        if id.method != Method::Tls {
+            check_text("name", &identity.name)?;
+        } else if !self.knows(id, facts) && !facts.has_trust_token(&id.id) {
+            return Err(not_found("certificate", &id.id));
+        }
+        let unique = matches!(id.method, Method::Local | Method::Bearer);
+        let same_name = |other: &Identity| other.id.method == id.method && other.name == identity.name;
+        if self.identities.contains_key(id) || unique && self.identities.values().any(same_name) {
+            return Err(exists("identity", format!("{}/{}", id.method.as_str(), identity.name)));
+        }
+        self.check_groups(&identity.groups)?;
+        if let Some(maker) = identity.maker().filter(|maker| !self.knows(maker, facts)) {
+            return Err(not_found("identity", maker));
+        }
+        let makers = std::iter::successors(identity.maker(), |maker| self.identities.get(*maker)?.maker());
+        if makers.count() > MAX_MAKERS {
+            return Err(invalid("token", format!("at most {MAX_MAKERS} tokens can descend from each other")));
+        }
+        self.identities.insert(id.clone(), Identity { generation: Generation(1), ..identity.clone() });
+        if identity.disabled {
+            self.logins.forget(id);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn update_identity(
+        &mut self,
+        id: &IdentityId,
+        expect: Option<Generation>,
+        groups: &BTreeSet<AuthGroupName>,
+        disabled: bool,
+    ) -> Outcome {
+        self.check_groups(groups)?;
+        let identity = self.identities.get_mut(id).ok_or_else(|| not_found("identity", id))?;
+        expect_generation("identity", expect, identity.generation)?;
+        identity.groups.clone_from(groups);
+        identity.disabled = disabled;
+        identity.generation = identity.generation.next();
+        if disabled {
+            self.logins.forget(id);
+        }
+        Ok(())
+    }
+
+    /// Removes the record of an identity, its logins, and the tokens that it made.
+    pub fn forget(&mut self, id: &IdentityId) {
+        self.identities.remove(id);
+        self.logins.forget(id);
+        let made = self.identities.values().filter(|token| token.maker() == Some(id));
+        for token in made.map(|token| token.id.clone()).collect::<Vec<_>>() {
+            self.forget(&token);
+        }
+    }
+
+    /// Passes the groups and tokens of a certificate, or of a pending one, to the certificate that replaces it.
+    pub fn replace_certificate(&mut self, old: impl ToString, new: &Fingerprint) {
+        let (old, new) = (IdentityId::new(Method::Tls, old), IdentityId::new(Method::Tls, new));
+        if let Some(identity) = self.identities.get(&old).cloned() {
+            self.identities.insert(new.clone(), Identity { id: new.clone(), ..identity });
+        }
+        let adopt = |identity: &mut Identity| {
+            if let Credential::Bearer(token) = &mut identity.credential {
+                token.maker = Some(new.clone());
+            }
+        };
+        change(&mut self.identities, |token| token.maker() == Some(&old), adopt);
+        self.forget(&old);
+    }
+
+    pub(crate) fn seen_at_provider(&mut self, id: &str, name: &str, oidc: &Oidc, at: Timestamp) -> Outcome {
+        check_text("id", id)?;
+        check_text("name", name)?;
+        let (id, credential) = (IdentityId::new(Method::Oidc, id), Credential::Oidc(oidc.clone()));
+        if let Some(known) = self.identities.get_mut(&id) {
+            (known.name, known.credential) = (name.into(), credential);
+            return Ok(());
+        }
+        // A disabled identity is kept: it would come back enabled.
+        let unused = |i: &&Identity| i.id.method == Method::Oidc && !i.disabled && self.groups_of(&i.id).is_empty();
+        let mut unused: Vec<_> =
+            self.identities.values().filter(unused).map(|i| (i.created_at, i.id.clone())).collect();
+        unused.sort();
+        for (_, oldest) in unused.iter().rev().skip(MAX_WITHOUT_GROUPS - 1) {
+            self.forget(oldest);
+        }
+        let (name, groups, generation) = (name.into(), BTreeSet::new(), Generation(1));
+        let identity =
+            Identity { id: id.clone(), name, groups, disabled: false, created_at: at, generation, credential };
+        self.identities.insert(id, identity);
+        Ok(())
+    }
+}

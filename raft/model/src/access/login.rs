@@ -1,0 +1,240 @@
+//! Logins, the one-time links that start them, and changes to the credentials of local users.
+//!
+//! Only hashes of secrets are stored. A login is written when it starts and when it ends, never when it is used.
+
+use crate::rejected::{Outcome, Rejected, exists, not_found};
+use crate::table::Table;
+use basalt_schema::generation::Timestamp;
+use basalt_schema::id::Fingerprint;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::access::identity::Local;
+use crate::access::{Access, Credential, Facts, IdentityId};
+
+/// Maximum number of logins of one identity, and of its links. A new one replaces the oldest.
+pub const MAX_PER_IDENTITY: usize = 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct LoginId(pub Uuid);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    pub identity: IdentityId,
+    pub cookie_hash: Fingerprint,
+    pub proof_hash: Fingerprint,
+    pub source: Source,
+    /// IP address at which the login started.
+    pub address: String,
+    pub created_at: Timestamp,
+    pub expires_at: Timestamp,
+}
+
+/// How the user of a login or a link is authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Source {
+    /// A link that the identity asked for.
+    Link,
+    /// A password. A link with this source lets its user choose one.
+    Password,
+    Oidc,
+}
+
+impl Source {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Source::Link => "link",
+            Source::Password => "password",
+            Source::Oidc => "oidc",
+        }
+    }
+}
+
+/// Permission to start one login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    pub identity: IdentityId,
+    pub source: Source,
+    pub expires_at: Timestamp,
+    /// Expiry of the login that asked for the link, so that no login can extend itself.
+    pub login_until: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Logins {
+    pub open: Table<LoginId, Login>,
+    /// By the hash of their secret.
+    pub links: Table<Fingerprint, Link>,
+}
+
+impl Logins {
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.links.is_empty()
+    }
+
+    /// Returns the expiry of a login of this identity; `None` if it has ended.
+    pub fn expires_at(&self, id: &LoginId, identity: &IdentityId) -> Option<Timestamp> {
+        self.open.get(id).filter(|login| login.identity == *identity).map(|login| login.expires_at)
+    }
+
+    /// Returns the time at which the last login of an identity expires; `None` if it has none.
+    pub(crate) fn last_expiry(&self, identity: &IdentityId) -> Option<Timestamp> {
+        self.open.values().filter(|login| login.identity == *identity).map(|login| login.expires_at).max()
+    }
+
+    /// Whether [`LoginCommand::DropExpired`] would remove anything.
+    pub fn any_expired(&self, at: Timestamp) -> bool {
+        self.open.values().any(|login| login.expires_at <= at) || self.links.values().any(|link| link.expires_at <= at)
+    }
+
+    /// Ends the logins and links of an identity.
+    pub(crate) fn forget(&mut self, identity: &IdentityId) {
+        self.forget_except(identity, None);
+    }
+
+    fn forget_except(&mut self, identity: &IdentityId, keep: Option<LoginId>) {
+        self.open.retain(|id, login| login.identity != *identity || Some(*id) == keep);
+        self.links.retain(|_, link| link.identity != *identity);
+    }
+}
+
+/// Replaces the credentials of a local user if they are still those that were checked. So a TOTP step or a recovery code
+/// is accepted once in the whole cluster, and a password not after it was changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    pub before: Local,
+    pub after: Local,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LoginCommand {
+    AddLink {
+        hash: Fingerprint,
+        link: Link,
+    },
+    /// Removes the password of a local user, and with `totp` the second factor. Ends the user's logins and links, and adds
+    /// this link.
+    Reset {
+        hash: Fingerprint,
+        link: Link,
+        totp: bool,
+    },
+    /// Starts a login, and spends the link and the code that allowed it.
+    Start {
+        id: LoginId,
+        login: Box<Login>,
+        link: Option<Fingerprint>,
+        credentials: Option<Box<Exchange>>,
+    },
+    /// A new password ends all logins of the user except `keep`.
+    SetCredentials {
+        user: IdentityId,
+        credentials: Box<Exchange>,
+        keep: Option<LoginId>,
+    },
+    End(LoginId),
+    DropExpired {
+        at: Timestamp,
+    },
+}
+
+impl LoginCommand {
+    pub(crate) fn apply(&self, access: &mut Access, facts: &dyn Facts) -> Outcome {
+        match self {
+            LoginCommand::AddLink { hash, link } => {
+                access.check_enabled(&link.identity, facts)?;
+                make_room(&mut access.logins.links, |old| (old.identity == link.identity).then_some(old.expires_at));
+                access.logins.links.insert(hash.clone(), link.clone());
+            }
+            LoginCommand::Reset { hash, link, totp } => {
+                access.check_enabled(&link.identity, facts)?;
+                let local = access.local(&link.identity)?;
+                *local = if *totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
+                access.logins.forget(&link.identity);
+                access.logins.links.insert(hash.clone(), link.clone());
+            }
+            LoginCommand::Start { id, login, link, credentials } => {
+                access.check_enabled(&login.identity, facts)?;
+                access.start(*id, login, link.as_ref(), credentials.as_deref())?;
+            }
+            LoginCommand::SetCredentials { user, credentials, keep } => access.exchange(user, credentials, *keep)?,
+            LoginCommand::End(id) => {
+                if !access.logins.open.remove(id) {
+                    return Err(not_found("login", id.0));
+                }
+            }
+            LoginCommand::DropExpired { at } => {
+                access.logins.open.retain(|_, login| *at < login.expires_at);
+                access.logins.links.retain(|_, link| *at < link.expires_at);
+            }
+        }
+        Ok(())
+    }
+
+    /// All of them are accepted on a full disk: an administrator must be able to log in and delete something, and their
+    /// records are bounded.
+    pub(crate) fn frees_space(&self) -> bool {
+        true
+    }
+}
+
+impl Access {
+    fn check_enabled(&self, id: &IdentityId, facts: &dyn Facts) -> Outcome {
+        if !self.knows(id, facts) {
+            return Err(not_found("identity", id));
+        }
+        match self.identities.get(id) {
+            Some(identity) if identity.disabled => Err(Rejected::Busy(format!("{id} is disabled: enable it first"))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn local(&mut self, user: &IdentityId) -> Result<&mut Local, Rejected> {
+        match self.identities.get_mut(user).map(|identity| &mut identity.credential) {
+            Some(Credential::Local(local)) => Ok(local),
+            Some(_) | None => Err(not_found("user", &user.id)),
+        }
+    }
+
+    fn exchange(&mut self, user: &IdentityId, exchange: &Exchange, keep: Option<LoginId>) -> Outcome {
+        let local = self.local(user)?;
+        if *local != exchange.before {
+            return Err(Rejected::Taken("another request has used the code or changed the account: try again".into()));
+        }
+        local.clone_from(&exchange.after);
+        if exchange.after.password_hash != exchange.before.password_hash {
+            self.logins.forget_except(user, keep);
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, id: LoginId, login: &Login, link: Option<&Fingerprint>, with: Option<&Exchange>) -> Outcome {
+        if self.logins.open.contains_key(&id) {
+            return Err(exists("login", id.0));
+        }
+        let allows = |link: &Link| link.identity == login.identity && login.created_at < link.expires_at;
+        if link.is_some_and(|hash| !self.logins.links.get(hash).is_some_and(allows)) {
+            return Err(Rejected::Token("the link has expired or was used already".into()));
+        }
+        if let Some(exchange) = with {
+            self.exchange(&login.identity, exchange, None)?;
+        }
+        if let Some(hash) = link {
+            self.logins.links.remove(hash);
+        }
+        make_room(&mut self.logins.open, |old| (old.identity == login.identity).then_some(old.created_at));
+        self.logins.open.insert(id, login.clone());
+        Ok(())
+    }
+}
+
+/// Removes the oldest records of an identity until one more fits. `time` is `None` for those of other identities.
+fn make_room<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time: impl Fn(&V) -> Option<Timestamp>) {
+    let mut own: Vec<_> = table.iter().filter_map(|(key, value)| Some((time(value)?, key.clone()))).collect();
+    own.sort();
+    for (_, key) in own.iter().rev().skip(MAX_PER_IDENTITY - 1) {
+        table.remove(key);
+    }
+}

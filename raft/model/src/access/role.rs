@@ -1,0 +1,65 @@
+//! Roles, which LXD calls entitlements, and the permissions that grant them.
+
+use basalt_schema::id::ProjectName;
+use serde::{Deserialize, Serialize};
+
+use crate::access::{Need, Needs};
+
+/// Named set of needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    Admin,
+    ProjectManager,
+    Operator,
+    Customer,
+    CanOperateInstances,
+    Viewer,
+    CanViewMetrics,
+}
+
+impl Role {
+    pub const ON_SERVER: [Role; 4] = [Role::Admin, Role::ProjectManager, Role::Viewer, Role::CanViewMetrics];
+    pub const ON_PROJECT: [Role; 4] = [Role::Operator, Role::Customer, Role::CanOperateInstances, Role::Viewer];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Role::Admin => "admin",
+            Role::ProjectManager => "project_manager",
+            Role::Operator => "operator",
+            Role::Customer => "customer",
+            Role::CanOperateInstances => "can_operate_instances",
+            Role::Viewer => "viewer",
+            Role::CanViewMetrics => "can_view_metrics",
+        }
+    }
+
+    /// Returns the needs that the role grants in each project that it reaches.
+    pub fn needs(self) -> Needs {
+        Needs::up_to(match self {
+            Role::Admin => Need::Cluster,
+            Role::ProjectManager => Need::Tenancy,
+            Role::Operator => Need::Edit,
+            Role::Customer => Need::Recover,
+            Role::CanOperateInstances => Need::Protect,
+            Role::Viewer => Need::View,
+            Role::CanViewMetrics => Need::Nothing,
+        })
+    }
+}
+
+/// A role on a project, or else on the server.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Permission {
+    pub project: Option<ProjectName>,
+    pub role: Role,
+}
+
+impl Permission {
+    pub const ADMIN: Permission = Permission { project: None, role: Role::Admin };
+
+    /// Returns the roles that can be granted on a project, or on the server.
+    pub fn roles(project: Option<&ProjectName>) -> [Role; 4] {
+        if project.is_some() { Role::ON_PROJECT } else { Role::ON_SERVER }
+    }
+}

@@ -1,0 +1,330 @@
+//! Devices of instances, parsed from the key-value maps that users write. Each type has a file with its parser and the
+//! objects that it refers to; its keys are in a table in [`basalt_schema::keys`].
+//!
+//! **Invariants.** Pure, and independent of the cluster's state. Apply uses these checks, so what they accept changes only
+//! with a new feature level.
+//!
+//! **Failure.** An invalid device is an error that names the key and says why.
+
+mod disk;
+mod disk_io;
+mod disk_limits;
+mod mount;
+mod nic;
+mod passthrough;
+mod place;
+mod proxy;
+mod reference;
+mod tpm;
+mod unix;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+pub use disk::{Drive, Mount, Root};
+pub use disk_io::{DiskBus, DiskCache, DiskIo, SATA_PORTS, USB_PORTS, not_raw};
+pub use disk_limits::DiskLimits;
+pub use mount::MountOptions;
+pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, NicBus, Parent, Rates, Routed, Vlans};
+pub use passthrough::{GpuFilter, Passthrough, UsbFilter};
+pub use proxy::{Endpoint, Ports, Proxy, Side, Socket};
+pub use reference::Reference;
+pub use unix::{DeviceFile, FileKind};
+pub use volume::{VolumeDisk, is_volume, set_volume};
+
+use basalt_schema::engine::{Ability, Engine};
+use basalt_schema::keys::{self, Entry, InvalidKey, OptionalKey};
+use basalt_schema::level::{LEVEL_9, LEVEL_10};
+
+type Properties = BTreeMap<String, String>;
+
+/// A parsed device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Device {
+    Root(Root),
+    Mount(Mount),
+    Drive(Drive),
+    Volume(VolumeDisk),
+    Nic(Box<Nic>),
+    Unix(DeviceFile),
+    Proxy(Proxy),
+    /// One that an engine emulates.
+    Tpm,
+    Passthrough(Passthrough),
+    /// Masks a device of the same name from a profile.
+    None,
+}
+
+/// Engine ability that a device requires.
+struct Need {
+    ability: Ability,
+    /// Key that requires the ability.
+    key: &'static str,
+    /// Advice for users of an engine without the ability.
+    refusal: &'static str,
+}
+
+impl Device {
+    /// Returns everything that the device refers to.
+    pub fn references(&self) -> Vec<Reference<'_>> {
+        match self {
+            Device::Root(root) => vec![Reference::Pool(&root.pool)],
+            Device::Mount(mount) => vec![Reference::Path(&mount.source)],
+            Device::Drive(drive) if drive.is_for_cloud_init() || drive.is_for_agent() => Vec::new(),
+            Device::Drive(drive) => vec![Reference::Path(&drive.source)],
+            Device::Volume(disk) => vec![Reference::Pool(&disk.pool), Reference::Volume(&disk.pool, &disk.volume)],
+            Device::Nic(nic) => nic.references(),
+            Device::Unix(file) => vec![Reference::Path(&file.source)],
+            Device::Proxy(proxy) => proxy.references(),
+            Device::Passthrough(_) => vec![Reference::Hardware],
+            Device::Tpm | Device::None => Vec::new(),
+        }
+    }
+
+    /// Whether the device refers to `reference`.
+    pub fn refers_to(&self, reference: Reference<'_>) -> bool {
+        self.references().contains(&reference)
+    }
+
+    /// Returns the engine ability that the device requires, if not all engines have it.
+    fn need(&self) -> Option<&'static Need> {
+        match self {
+            Device::Drive(drive) if drive.is_for_cloud_init() => Some(&disk::FOR_CLOUD_INIT),
+            Device::Drive(drive) if drive.is_for_agent() => Some(&disk::FOR_AGENT),
+            Device::Drive(_) | Device::Volume(VolumeDisk { path: None, .. }) => Some(&disk::DRIVE),
+            Device::Unix(_) => Some(&unix::FILE),
+            Device::Proxy(proxy) => proxy.need(),
+            Device::Tpm => Some(&tpm::EMULATED),
+            Device::Passthrough(_) => Some(&passthrough::PLUGGED),
+            Device::Nic(nic) => nic.need(),
+            Device::Root(_) | Device::Mount(_) | Device::Volume(_) | Device::None => None,
+        }
+    }
+
+    /// Checks that `engine` can provide the device to a guest. The table of abilities grows with releases, so apply
+    /// must not call this: members of different versions would disagree. The API calls it before it proposes a command,
+    /// and the agent before it starts a guest.
+    ///
+    /// # Errors
+    /// Names the key that requires a missing ability.
+    pub fn check_engine(&self, engine: Engine) -> Result<(), InvalidKey> {
+        match self.need().filter(|need| !engine.abilities().contains(&need.ability)) {
+            Some(need) => Err(bad(need.key, need.refusal)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the lowest feature level at which all members know such devices.
+    fn since(&self) -> u32 {
+        match self {
+            Device::Volume(_) => LEVEL_9,
+            Device::Drive(drive) if drive.is_for_cloud_init() => LEVEL_9,
+            Device::Drive(drive) if drive.is_for_agent() => LEVEL_9,
+            Device::Unix(file) if file.number.is_none() && !file.source.starts_with("/dev/") => LEVEL_10,
+            Device::Drive(_) | Device::Unix(_) | Device::Proxy(_) => LEVEL_9,
+            Device::Nic(nic) => nic.since(),
+            Device::Tpm => LEVEL_9,
+            Device::Passthrough(_) => LEVEL_9,
+            Device::Root(_) | Device::Mount(_) | Device::None => 0,
+        }
+    }
+
+    /// Returns the root disk, if the device is one.
+    pub fn root(&self) -> Option<&Root> {
+        match self {
+            Device::Root(root) => Some(root),
+            Device::Mount(_)
+            | Device::Drive(_)
+            | Device::Volume(_)
+            | Device::Nic(_)
+            | Device::Unix(_)
+            | Device::Proxy(_)
+            | Device::Tpm
+            | Device::Passthrough(_)
+            | Device::None => None,
+        }
+    }
+
+    /// Returns the network interface, if the device is one.
+    pub fn nic(&self) -> Option<&Nic> {
+        match self {
+            Device::Nic(nic) => Some(nic),
+            Device::Root(_)
+            | Device::Mount(_)
+            | Device::Drive(_)
+            | Device::Volume(_)
+            | Device::Unix(_)
+            | Device::Proxy(_)
+            | Device::Tpm
+            | Device::Passthrough(_)
+            | Device::None => None,
+        }
+    }
+
+    /// Returns the storage volume, if the device is one.
+    pub fn volume(&self) -> Option<&VolumeDisk> {
+        match self {
+            Device::Volume(disk) => Some(disk),
+            Device::Root(_)
+            | Device::Mount(_)
+            | Device::Drive(_)
+            | Device::Nic(_)
+            | Device::Unix(_)
+            | Device::Proxy(_)
+            | Device::Tpm
+            | Device::Passthrough(_)
+            | Device::None => None,
+        }
+    }
+}
+
+/// Keys and parser of one device type.
+struct Type {
+    /// Value of the key `type`.
+    name: &'static str,
+    /// `None` if any keys are allowed.
+    keys: Option<&'static [Entry]>,
+    parse: fn(&Properties) -> Result<Device, InvalidKey>,
+}
+
+const TYPES: &[Type] = &[
+    Type { name: "disk", keys: Some(keys::disk::TABLE), parse: disk::parse },
+    Type { name: "nic", keys: Some(keys::nic::TABLE), parse: nic::parse },
+    Type { name: "proxy", keys: Some(keys::proxy::TABLE), parse: proxy::parse },
+    Type {
+        name: "unix-block",
+        keys: Some(keys::unix::TABLE),
+        parse: |properties| unix::parse(FileKind::Block, properties),
+    },
+    Type {
+        name: "unix-char",
+        keys: Some(keys::unix::TABLE),
+        parse: |properties| unix::parse(FileKind::Character, properties),
+    },
+    Type { name: "tpm", keys: Some(keys::tpm::TABLE), parse: |_| Ok(Device::Tpm) },
+    Type { name: "pci", keys: Some(keys::pci::TABLE), parse: passthrough::parse_pci },
+    Type { name: "gpu", keys: Some(keys::gpu::TABLE), parse: passthrough::parse_gpu },
+    Type { name: "usb", keys: Some(keys::usb::TABLE), parse: passthrough::parse_usb },
+    Type { name: "none", keys: None, parse: |_| Ok(Device::None) },
+];
+
+impl Type {
+    fn of(properties: &Properties) -> Result<&'static Type, InvalidKey> {
+        let name = properties.get("type").ok_or_else(|| bad("type", "is missing"))?;
+        let known = TYPES.iter().find(|known| known.name == name);
+        known.ok_or_else(|| bad("type", format!("device type {name:?} is not supported")))
+    }
+
+    /// Returns the table entry for a key. Unlike in the configuration of objects, a family also covers its bare prefix:
+    /// the first releases accepted that.
+    fn entry(&self, key: &str) -> Option<&'static Entry> {
+        let covers = |entry: &&Entry| match entry.name.strip_suffix('*') {
+            Some(prefix) => key.starts_with(prefix),
+            None => entry.name == key,
+        };
+        self.keys?.iter().find(covers)
+    }
+}
+
+/// Parses one device of any feature level.
+///
+/// # Errors
+/// Names the key that is unknown, missing or wrong.
+pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
+    let kind = Type::of(properties)?;
+    if let Some(table) = kind.keys
+        && let Some(key) = properties.keys().find(|key| kind.entry(key).is_none())
+    {
+        let meant = keys::hint(table, key, u32::MAX);
+        return Err(bad(key, format!("is not a key of this kind of device{meant}")));
+    }
+    (kind.parse)(properties)
+}
+
+/// Parses one device that a user has just written, in place of the `present` one if there is any, and checks that all
+/// members know it at this feature level. Values that stay the same may be wrong: an earlier release may have accepted
+/// more.
+///
+/// # Errors
+/// Names the key that is unknown, missing or wrong, or that some members do not know.
+pub fn validate(properties: &Properties, present: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
+    let device = parse(properties)?;
+    let kind = Type::of(properties)?;
+    let present = present.filter(|present| present.get("type") == properties.get("type"));
+    let is_new = |key: &str| present.is_none_or(|present| present.get(key) != properties.get(key));
+    for (key, value) in properties.iter().filter(|(key, _)| is_new(key)) {
+        if let Some(entry) = kind.entry(key) {
+            entry.accepts(value, level).map_err(|why| bad(key, why))?;
+        }
+    }
+    if level >= LEVEL_9 {
+        let before = present.and_then(|present| Some(mistakes(&parse(present).ok()?, present)));
+        let before = before.unwrap_or_default();
+        let mut now = mistakes(&device, properties).into_iter();
+        if let Some(wrong) = now.find(|wrong| is_new(&wrong.key) || !before.contains(wrong)) {
+            return Err(wrong);
+        }
+    }
+    if bus_since(properties) > level {
+        let why = "some members run a release that does not know this value: upgrade them first";
+        return Err(bad(keys::disk::IO_BUS.name(), why));
+    }
+    if device.since() > level {
+        Err(bad("type", "some members run a release that does not know such a device: upgrade them first"))
+    } else {
+        Ok(device)
+    }
+}
+
+/// Returns what earlier releases accepted, although it has no effect or breaks an instance.
+fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
+    disk::mistakes(device, properties).into_iter().chain(nic::mistake(device)).collect()
+}
+
+/// Whether a device is the root disk.
+pub fn is_root(properties: &Properties) -> bool {
+    parse(properties).is_ok_and(|device| device.root().is_some())
+}
+
+/// Returns the priority with which a virtual machine boots from a disk or an interface, if the user has set one.
+pub fn boot_priority(properties: &Properties) -> Option<u32> {
+    match Type::of(properties).ok()?.name {
+        "disk" => keys::disk::BOOT_PRIORITY.of(properties),
+        "nic" => keys::nic::BOOT_PRIORITY.of(properties),
+        _ => None,
+    }
+}
+
+/// Returns the lowest feature level at which all members know the bus of a disk or an interface.
+fn bus_since(properties: &Properties) -> u32 {
+    let is_for_old_systems =
+        DiskIo::of(properties).bus == DiskBus::Sata || matches!(NicBus::of(properties), NicBus::E1000 | NicBus::E1000e);
+    if is_for_old_systems { LEVEL_9 } else { 0 }
+}
+
+/// Returns the lowest feature level at which all members accept these devices.
+pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
+    let of = |properties: &Properties| {
+        let kind = Type::of(properties).ok()?;
+        let keys = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
+        keys.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
+    };
+    devices.values().filter_map(of).max().unwrap_or_default()
+}
+
+fn bad(key: &str, why: impl ToString) -> InvalidKey {
+    InvalidKey { key: key.into(), why: why.to_string() }
+}
+
+/// Parses the value of a key whose type does its own validation.
+fn parsed<T>(properties: &Properties, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
+where
+    T: FromStr,
+    T::Err: ToString,
+{
+    key.text(properties).map(|text| text.parse().map_err(|e: T::Err| bad(key.name(), e))).transpose()
+}
+
+#[cfg(test)]
+mod tests;

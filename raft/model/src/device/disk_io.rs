@@ -1,0 +1,110 @@
+//! How a virtual machine is connected to a disk, whatever the disk is made from.
+
+use std::path::Path;
+
+use basalt_schema::keys::InvalidKey;
+use basalt_schema::keys::disk::{IO_BUS, IO_CACHE, TYPE};
+use serde::{Deserialize, Serialize};
+
+use super::{Properties, bad};
+
+/// Number of ports on a VM's SATA controller.
+pub const SATA_PORTS: usize = 6;
+/// Number of ports of its USB controller.
+pub const USB_PORTS: usize = 8;
+
+/// The bus on which a VM sees a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum DiskBus {
+    /// The SCSI controller that every VM has.
+    #[default]
+    VirtioScsi,
+    VirtioBlk,
+    Nvme,
+    Usb,
+    /// The controller on the board, for which nearly every system has a driver.
+    Sata,
+}
+
+/// How the host handles a VM's writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum DiskCache {
+    /// It bypasses its own memory, where the file system supports that well.
+    #[default]
+    None,
+    /// Data may stay in memory until the VM requests a flush.
+    Writeback,
+    /// The same, and such requests are ignored.
+    Unsafe,
+}
+
+/// How a virtual machine is connected to a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct DiskIo {
+    pub bus: DiskBus,
+    pub cache: DiskCache,
+}
+
+impl DiskIo {
+    /// Reads the settings of a device. Only disks have any.
+    pub fn of(properties: &Properties) -> Self {
+        if TYPE.of(properties).is_none() {
+            return DiskIo::default();
+        }
+        let bus = match IO_BUS.of(properties) {
+            "virtio-blk" => DiskBus::VirtioBlk,
+            "nvme" => DiskBus::Nvme,
+            "usb" => DiskBus::Usb,
+            "sata" => DiskBus::Sata,
+            _ => DiskBus::VirtioScsi,
+        };
+        let cache = match IO_CACHE.of(properties) {
+            "writeback" => DiskCache::Writeback,
+            "unsafe" => DiskCache::Unsafe,
+            _ => DiskCache::None,
+        };
+        DiskIo { bus, cache }
+    }
+}
+
+/// Returns why a file cannot be a disk, if it is an image in a format other than raw. Only its name identifies the
+/// format: a guest can make the content of a raw image look like anything.
+pub fn not_raw(source: &Path) -> Option<String> {
+    let ending = source.extension()?;
+    let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;
+    Some(format!("the VM would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
+}
+
+/// Refuses such settings for a directory or file, which no guest sees as a disk.
+pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
+    let set = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
+    match set.into_iter().find(|(_, value)| value.is_some()) {
+        Some((key, _)) if path.is_some_and(|path| path != "/") => {
+            Err(bad(key, "is only for disks of virtual machines: they have no path, or /"))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::device::tests::map;
+
+    #[test]
+    fn only_disks_are_on_a_bus() {
+        let of = |pairs: &[(&str, &str)]| DiskIo::of(&map(pairs));
+        let disk = [("type", "disk"), ("source", "/dev/sdb")];
+        assert_eq!(of(&disk), DiskIo::default());
+        let usb = [&disk[..], &[("io.bus", "usb"), ("io.cache", "unsafe")]].concat();
+        assert_eq!(of(&usb), DiskIo { bus: DiskBus::Usb, cache: DiskCache::Unsafe });
+        assert_eq!(of(&[("type", "nic"), ("io.bus", "usb")]), DiskIo::default());
+
+        let refused = |pairs: &[(&str, &str)]| crate::device::parse(&map(pairs)).err().map(|wrong| wrong.key);
+        assert_eq!(refused(&usb), None);
+        assert_eq!(refused(&[("type", "disk"), ("path", "/"), ("pool", "p"), ("io.bus", "nvme")]), None);
+        let directory = [("type", "disk"), ("path", "/srv"), ("source", "/srv")];
+        assert_eq!(refused(&[&directory[..], &[("io.bus", "nvme")]].concat()), Some("io.bus".into()));
+        assert_eq!(refused(&[&directory[..], &[("io.cache", "none")]].concat()), Some("io.cache".into()));
+    }
+}

@@ -1,0 +1,62 @@
+//! How fast an instance may use a disk, whatever the disk is made from.
+
+use basalt_schema::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE, TYPE};
+use basalt_schema::limit::DiskRate;
+use serde::{Deserialize, Serialize};
+
+use super::Properties;
+
+/// How much an instance may read from a disk, and write to it, in a second. `None` is no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct DiskLimits {
+    pub read_bytes: Option<u64>,
+    /// Requests.
+    pub reads: Option<u64>,
+    pub written_bytes: Option<u64>,
+    pub writes: Option<u64>,
+}
+
+impl DiskLimits {
+    /// Reads the limits of a device. Only disks have any.
+    pub fn of(properties: &Properties) -> Self {
+        if TYPE.of(properties).is_none() {
+            return DiskLimits::default();
+        }
+        let both = LIMITS_MAX.of(properties);
+        let (read_bytes, reads) = split(both.or(LIMITS_READ.of(properties)));
+        let (written_bytes, writes) = split(both.or(LIMITS_WRITE.of(properties)));
+        DiskLimits { read_bytes, reads, written_bytes, writes }
+    }
+
+    /// Whether there is no limit at all.
+    pub fn is_none(&self) -> bool {
+        *self == DiskLimits::default()
+    }
+}
+
+/// Splits a rate into bytes and requests.
+fn split(rate: Option<DiskRate>) -> (Option<u64>, Option<u64>) {
+    match rate {
+        Some(DiskRate::Bytes(bytes)) => (Some(bytes), None),
+        Some(DiskRate::Requests(count)) => (None, Some(count)),
+        None => (None, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::device::tests::map;
+
+    #[test]
+    fn one_limit_for_both_ways_takes_precedence() {
+        let read = |pairs: &[(&str, &str)]| DiskLimits::of(&map(&[&[("type", "disk")][..], pairs].concat()));
+        let (slow, none) = (Some(1_000_000), DiskLimits::default());
+        let apart = [("limits.read", "1MB"), ("limits.write", "500iops")];
+        assert_eq!(read(&apart), DiskLimits { read_bytes: slow, writes: Some(500), ..none });
+        let both = DiskLimits { read_bytes: slow, written_bytes: slow, ..none };
+        assert_eq!(read(&[&apart[..], &[("limits.max", "1MB")]].concat()), both);
+        assert!(read(&[]).is_none());
+        assert!(DiskLimits::of(&map(&[("type", "nic"), ("limits.max", "8192")])).is_none(), "bits, of an interface");
+    }
+}

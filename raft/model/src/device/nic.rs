@@ -1,0 +1,262 @@
+//! Devices of type `nic`.
+
+mod bus;
+mod ipvlan;
+mod parent;
+mod vlans;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+pub use bus::NicBus;
+pub use ipvlan::{Gateway, Ipvlan};
+pub use parent::{Parent, Routed};
+pub use vlans::Vlans;
+
+use basalt_schema::acl::{self, Defaults};
+use basalt_schema::id::{AclName, Mac, NetworkName};
+use basalt_schema::keys::parse::parse_networks;
+use basalt_schema::keys::{InvalidKey, OptionalKey, nic};
+use basalt_schema::level::{LEVEL_9, LEVEL_10};
+use ipnet::IpNet;
+
+use super::{Device, Need, Properties, Reference, bad, parsed};
+
+/// A network interface.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Nic {
+    pub parent: Parent,
+    /// Interface name in the guest; `None` takes the next free `ethN`.
+    pub name: Option<String>,
+    pub mac: Option<Mac>,
+    pub mtu: Option<u32>,
+    pub ipv4: Option<Ipv4Addr>,
+    pub ipv6: Option<Ipv6Addr>,
+    pub rates: Rates,
+    pub filter: Filter,
+    /// Those of its port on a bridge.
+    pub vlans: Vlans,
+    pub logical: Logical,
+}
+
+impl Nic {
+    /// Returns the managed network, if the interface is on one.
+    pub fn network(&self) -> Option<&NetworkName> {
+        match &self.parent {
+            Parent::Network(network) => Some(network),
+            Parent::Bridge(_)
+            | Parent::PointToPoint
+            | Parent::Ipvlan(_)
+            | Parent::Macvlan(_)
+            | Parent::Physical(_)
+            | Parent::Routed(_) => None,
+        }
+    }
+
+    /// Returns the fixed IP addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.ipv4.map(IpAddr::V4).into_iter().chain(self.ipv6.map(IpAddr::V6))
+    }
+
+    /// Returns the VLAN interface of the member that it shares, which is created on demand: its name, its parent and
+    /// its VLAN.
+    pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
+        let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { link, .. })) = &self.parent else { return None };
+        Some((link, link.rsplit_once('.')?.0, self.vlans.untagged?))
+    }
+
+    /// Whether the configuration decides its IPv4 address: it has a fixed one, or none.
+    pub fn fixes_ipv4(&self) -> bool {
+        self.ipv4.is_some() || self.filter.no_ipv4
+    }
+
+    /// The same for IPv6.
+    pub fn fixes_ipv6(&self) -> bool {
+        self.ipv6.is_some() || self.filter.no_ipv6
+    }
+
+    /// Returns the lowest feature level at which all members know such interfaces.
+    pub(super) fn since(&self) -> u32 {
+        let is_new = match self.parent {
+            Parent::Network(_) | Parent::Bridge(_) => self.filter.omitted().is_some(),
+            Parent::PointToPoint | Parent::Routed(_) => self.rates != Rates::default(),
+            Parent::Macvlan(_) => !self.vlans.is_default(),
+            Parent::Ipvlan(_) | Parent::Physical(_) => false,
+        };
+        match () {
+            () if is_new => LEVEL_10,
+            () if self.filter.overrules_mac() => LEVEL_9,
+            () => self.parent.since(),
+        }
+    }
+
+    /// Returns the engine ability that the interface requires, if not all engines have it.
+    pub(super) fn need(&self) -> Option<&'static Need> {
+        self.parent.need()
+    }
+
+    pub(super) fn references(&self) -> Vec<Reference<'_>> {
+        [self.parent.reference()].into_iter().chain(self.logical.acls.iter().map(Reference::Acl)).collect()
+    }
+}
+
+/// Rate limits of an interface, in bits per second, and the priority of its packets. At a rate of zero, nothing passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rates {
+    /// To the guest.
+    pub ingress: Option<u64>,
+    /// From the guest.
+    pub egress: Option<u64>,
+    /// The kernel's priority for packets from the guest. Bridges only.
+    pub priority: Option<u32>,
+}
+
+/// Packet filters of an interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Filter {
+    /// Whether to drop packets from other MAC addresses, and on logical networks also those from other IP addresses.
+    /// `None` means yes on logical networks and no on bridges. Filters of IP addresses include it.
+    pub mac: Option<bool>,
+    /// Whether to drop packets from IPv4 addresses other than the interface's fixed one. Bridges only.
+    pub ipv4: bool,
+    /// The same for IPv6.
+    pub ipv6: bool,
+    /// Whether the interface has no IPv4 address (`ipv4.address=none`). This implies `ipv4`.
+    pub no_ipv4: bool,
+    /// The same for IPv6.
+    pub no_ipv6: bool,
+    /// Whether to drop packets to other isolated interfaces of the network.
+    pub isolated: bool,
+}
+
+impl Filter {
+    /// Returns the key of an address that is set to `none`.
+    pub fn omitted(&self) -> Option<&'static str> {
+        self.no_ipv4.then_some(nic::IPV4_ADDRESS.name()).or(self.no_ipv6.then_some(nic::IPV6_ADDRESS.name()))
+    }
+
+    /// Whether MAC addresses are filtered although `mac` says no. Members of earlier releases refuse that.
+    fn overrules_mac(&self) -> bool {
+        self.mac == Some(false) && (self.ipv4 || self.ipv6)
+    }
+}
+
+/// Settings that need a managed network.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Logical {
+    /// Subnets behind the instance, routed to it inside a logical network, or by its member on a bridge.
+    pub routes: Vec<IpNet>,
+    /// Like `routes`, but also known to the uplink: taken from the uplink's routes.
+    pub external_routes: Vec<IpNet>,
+    /// Access control lists, in addition to those of the network.
+    pub acls: Vec<AclName>,
+    pub defaults: Defaults,
+}
+
+impl Logical {
+    /// Whether access control lists, or defaults for them, are set.
+    pub fn is_guarded(&self) -> bool {
+        !self.acls.is_empty() || self.defaults != Defaults::default()
+    }
+}
+
+pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
+    let parent = Parent::parse(properties)?;
+    let name = nic::NAME.text(properties).map(str::to_owned);
+    if let Some(name) = &name {
+        NetworkName::new(name.clone()).map_err(|e| bad(nic::NAME.name(), e.why))?;
+    }
+    let filter = filter(properties)?;
+    if let Some(key) = filter.omitted().filter(|_| !matches!(parent, Parent::Network(_) | Parent::Bridge(_))) {
+        return Err(bad(key, "none only works on bridges: unset the key"));
+    }
+    Ok(Device::Nic(Box::new(Nic {
+        parent,
+        name,
+        mtu: nic::MTU.checked(properties)?,
+        mac: parsed(properties, &nic::HWADDR)?,
+        ipv4: if filter.no_ipv4 { None } else { parsed(properties, &nic::IPV4_ADDRESS)? },
+        ipv6: if filter.no_ipv6 { None } else { parsed(properties, &nic::IPV6_ADDRESS)? },
+        rates: rates(properties)?,
+        filter,
+        vlans: Vlans::parse(properties, filter)?,
+        logical: logical(properties)?,
+    })))
+}
+
+/// Returns what earlier releases accepted, although no instance starts with it.
+pub(super) fn mistake(device: &Device) -> Option<InvalidKey> {
+    let name = device.nic()?.name.as_ref()?;
+    (name == "lo").then(|| bad(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))
+}
+
+fn rates(properties: &Properties) -> Result<Rates, InvalidKey> {
+    let both = nic::LIMITS_MAX.checked(properties)?;
+    Ok(Rates {
+        ingress: both.or(nic::LIMITS_INGRESS.checked(properties)?),
+        egress: both.or(nic::LIMITS_EGRESS.checked(properties)?),
+        priority: nic::LIMITS_PRIORITY.checked(properties)?,
+    })
+}
+
+fn filter(properties: &Properties) -> Result<Filter, InvalidKey> {
+    let [no_ipv4, no_ipv6] =
+        [nic::IPV4_ADDRESS.text(properties), nic::IPV6_ADDRESS.text(properties)].map(|text| text == Some("none"));
+    Ok(Filter {
+        mac: nic::SECURITY_MAC_FILTERING.checked(properties)?,
+        ipv4: nic::SECURITY_IPV4_FILTERING.checked(properties)? || no_ipv4,
+        no_ipv4,
+        ipv6: nic::SECURITY_IPV6_FILTERING.checked(properties)? || no_ipv6,
+        no_ipv6,
+        isolated: nic::SECURITY_PORT_ISOLATION.checked(properties)?,
+    })
+}
+
+fn logical(properties: &Properties) -> Result<Logical, InvalidKey> {
+    let subnets = |key: &OptionalKey<Vec<IpNet>>, v4: bool| {
+        let nets = parse_networks(key.text(properties).unwrap_or_default()).map_err(|e| bad(key.name(), e))?;
+        match nets.iter().find(|net| net.addr().is_ipv4() != v4 || net.trunc() != **net) {
+            Some(net) => Err(bad(key.name(), format!("{net} is not a subnet of IPv{}", if v4 { 4 } else { 6 }))),
+            None => Ok(nets),
+        }
+    };
+    let both = |v4, v6| Ok([subnets(v4, true)?, subnets(v6, false)?].concat());
+    let (acls, defaults) = acl::assigned(properties)?;
+    Ok(Logical {
+        acls,
+        defaults,
+        routes: both(&nic::IPV4_ROUTES, &nic::IPV6_ROUTES)?,
+        external_routes: both(&nic::IPV4_ROUTES_EXTERNAL, &nic::IPV6_ROUTES_EXTERNAL)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::device::tests::map;
+
+    #[test]
+    fn rates_are_read() {
+        let read = rates(&map(&[("limits.ingress", "10Mbit"), ("limits.priority", "7")])).unwrap();
+        assert_eq!(read, Rates { ingress: Some(10_000_000), egress: None, priority: Some(7) });
+        let read = rates(&map(&[("limits.ingress", "10Mbit"), ("limits.max", "1Gbit")])).unwrap();
+        assert_eq!((read.ingress, read.egress), (Some(1_000_000_000), Some(1_000_000_000)));
+        for (key, text) in [("limits.egress", "10MB"), ("limits.max", "0"), ("limits.priority", "-1")] {
+            assert_eq!(rates(&map(&[(key, text)])).unwrap_err().key, key);
+        }
+    }
+
+    #[test]
+    fn no_interface_takes_the_place_of_the_loopback() {
+        let device = map(&[("type", "nic"), ("nictype", "p2p"), ("name", "lo")]);
+        assert!(crate::device::parse(&device).is_ok(), "what is stored stays readable");
+        assert_eq!(crate::device::validate(&device, None, LEVEL_9).unwrap_err().key, "name");
+    }
+
+    #[test]
+    fn filters_are_read() {
+        let read = filter(&map(&[("security.mac_filtering", "false"), ("security.ipv6_filtering", "yes")])).unwrap();
+        assert_eq!(read, Filter { mac: Some(false), ipv6: true, ..Filter::default() });
+        let key = "security.ipv4_filtering";
+        assert_eq!(filter(&map(&[(key, "perhaps")])).unwrap_err().key, key);
+    }
+}

@@ -1,0 +1,30 @@
+//! What a virtual machine sees an interface as.
+
+use basalt_schema::keys::nic::{IO_BUS, TYPE};
+use serde::{Deserialize, Serialize};
+
+use crate::device::Properties;
+
+/// The kind of adapter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum NicBus {
+    #[default]
+    Virtio,
+    Usb,
+    /// Intel's 82540EM, which the oldest systems know.
+    E1000,
+    /// Intel's 82574L, which newer ones know instead.
+    E1000e,
+}
+
+impl NicBus {
+    /// Reads the setting of a device. Only interfaces have one.
+    pub fn of(properties: &Properties) -> Self {
+        match TYPE.of(properties).map(|_| IO_BUS.of(properties)) {
+            Some("usb") => NicBus::Usb,
+            Some("e1000") => NicBus::E1000,
+            Some("e1000e") => NicBus::E1000e,
+            Some(_) | None => NicBus::Virtio,
+        }
+    }
+}

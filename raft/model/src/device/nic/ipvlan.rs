@@ -1,0 +1,145 @@
+//! Interfaces that share the hardware address of one of the member (`nictype=ipvlan`). Switches that accept a single
+//! hardware address at each of their ports accept instances with them.
+
+use std::net::IpAddr;
+
+use basalt_schema::keys::{InvalidKey, Key, nic};
+
+use crate::device::{Properties, bad};
+
+/// What such an interface is attached to, and what it reaches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ipvlan {
+    /// The interface of the member.
+    pub link: String,
+    /// Whether the member routes its packets and answers for its addresses (`l3s`). If not, the instance is in the
+    /// network of `link` like a host of its own (`l2`).
+    pub is_routed: bool,
+    pub ipv4_gateway: Gateway,
+    pub ipv6_gateway: Gateway,
+}
+
+/// Where an instance sends what is for none of its subnets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gateway {
+    None,
+    /// To the member, which has routes.
+    Member,
+    Address(IpAddr),
+}
+
+impl Ipvlan {
+    /// Reads an interface on `parent`, which is one of the member.
+    pub(super) fn parse(parent: String, properties: &Properties) -> Result<Self, InvalidKey> {
+        let is_routed = nic::MODE.checked(properties)? == "l3s";
+        let link = super::vlans::link(parent, properties)?;
+        let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, properties, is_routed)?;
+        let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, properties, is_routed)?;
+        for (gateway, key, address) in [
+            (ipv4_gateway, nic::IPV4_GATEWAY, nic::IPV4_ADDRESS.text(properties)),
+            (ipv6_gateway, nic::IPV6_GATEWAY, nic::IPV6_ADDRESS.text(properties)),
+        ] {
+            if matches!(gateway, Gateway::Address(_)) && address.is_none() {
+                return Err(bad(key.name(), "needs an address of the instance, too"));
+            }
+        }
+        Ok(Ipvlan { link, is_routed, ipv4_gateway, ipv6_gateway })
+    }
+}
+
+impl Gateway {
+    /// Reads `key`. The member is a gateway only if it routes the packets of the interface.
+    pub(super) fn parse(key: &Key<String>, properties: &Properties, is_routed: bool) -> Result<Self, InvalidKey> {
+        let text = key.checked(properties)?;
+        let is_of_key = |ip: IpAddr| ip.is_ipv4() == (key.name() == nic::IPV4_GATEWAY.name());
+        match (text.as_str(), text.parse::<IpAddr>()) {
+            ("none", _) => Ok(Gateway::None),
+            ("auto", _) if is_routed => Ok(Gateway::Member),
+            // The default, which means nothing here.
+            ("auto", _) if key.text(properties).is_none() => Ok(Gateway::None),
+            (_, Ok(ip)) if !is_routed && is_of_key(ip) => Ok(Gateway::Address(ip)),
+            _ if is_routed => Err(bad(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2")),
+            _ => Err(bad(key.name(), "must be an address of its IP version, or none, with mode=l2")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_schema::engine::Engine;
+    use basalt_schema::level::LEVEL_9;
+
+    use super::*;
+    use crate::device::tests::map;
+    use crate::device::{Device, Parent, Reference, parse, validate};
+
+    const BASE: [(&str, &str); 3] = [("type", "nic"), ("nictype", "ipvlan"), ("parent", "eth0")];
+
+    fn read(more: &[(&str, &str)]) -> Result<Ipvlan, String> {
+        let device = parse(&map(&[&BASE[..], more].concat())).map_err(|wrong| wrong.key)?;
+        match device {
+            Device::Nic(nic) => match nic.parent {
+                Parent::Ipvlan(ipvlan) => Ok(ipvlan),
+                other => panic!("{other:?}"),
+            },
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_member_routes_unless_configured_otherwise() {
+        let routed = Ipvlan {
+            link: "eth0".into(),
+            is_routed: true,
+            ipv4_gateway: Gateway::Member,
+            ipv6_gateway: Gateway::Member,
+        };
+        assert_eq!(read(&[]), Ok(routed.clone()));
+        let second = Ipvlan { ipv4_gateway: Gateway::None, ..routed.clone() };
+        assert_eq!(read(&[("ipv4.gateway", "none"), ("ipv4.address", "192.0.2.5")]), Ok(second));
+        let tagged = Ipvlan { link: "eth0.5".into(), ..routed.clone() };
+        assert_eq!(read(&[("vlan", "5")]), Ok(tagged));
+        let none = Gateway::None;
+        let own = Ipvlan { is_routed: false, ipv4_gateway: none, ipv6_gateway: none, ..routed };
+        assert_eq!(read(&[("mode", "l2")]), Ok(own.clone()));
+        let gateway = Gateway::Address("192.0.2.1".parse().unwrap());
+        let out = Ipvlan { ipv4_gateway: gateway, ..own };
+        let own = [("mode", "l2"), ("ipv4.address", "192.0.2.5"), ("ipv4.gateway", "192.0.2.1")];
+        assert_eq!(read(&own), Ok(out));
+    }
+
+    #[test]
+    fn mistakes_name_the_key() {
+        let l2 = ("mode", "l2");
+        for (more, key) in [
+            (&[("mode", "l3")][..], "mode"),
+            (&[("ipv4.gateway", "192.0.2.1")], "ipv4.gateway"),
+            (&[l2, ("ipv4.gateway", "auto")], "ipv4.gateway"),
+            (&[l2, ("ipv4.gateway", "192.0.2.1")], "ipv4.gateway"),
+            (&[l2, ("ipv6.gateway", "192.0.2.1")], "ipv6.gateway"),
+            (&[("hwaddr", "00:16:3e:00:00:01")], "hwaddr"),
+            (&[("vlan.tagged", "5")], "vlan.tagged"),
+            (&[("parent", "enp129s0f0np0"), ("vlan", "100")], "vlan"),
+        ] {
+            assert_eq!(read(more), Err(key.to_owned()), "{more:?}");
+        }
+        let bridged = [("type", "nic"), ("nictype", "bridged"), ("parent", "br7"), l2];
+        assert_eq!(parse(&map(&bridged)).unwrap_err().key, "mode");
+    }
+
+    #[test]
+    fn only_containers_have_them_once_all_members_know_them() {
+        let device = parse(&map(&BASE)).unwrap();
+        assert!(device.check_engine(Engine::Lxc).is_ok());
+        assert_eq!(device.check_engine(Engine::Qemu).unwrap_err().key, "nictype");
+        assert!(validate(&map(&BASE), None, 2).is_err() && validate(&map(&BASE), None, LEVEL_9).is_ok());
+    }
+
+    #[test]
+    fn they_refer_to_the_interface_that_they_share() {
+        let tagged = [&BASE[..], &[("vlan", "5")]].concat();
+        for (properties, interface) in [(&BASE[..], "eth0"), (&tagged[..], "eth0.5")] {
+            assert_eq!(parse(&map(properties)).unwrap().references(), [Reference::Interface(interface)]);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Devices of type `pci`, `gpu` and `usb`: hardware that a virtual machine takes from its member.
+
+use basalt_schema::engine::Ability;
+use basalt_schema::hardware::{HardwareId, PciAddress};
+use basalt_schema::keys::{InvalidKey, gpu, pci, usb};
+use serde::{Deserialize, Serialize};
+
+use super::{Device, Need, Properties, bad};
+
+/// Hardware of the member. Only the member knows whether it has that.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Passthrough {
+    /// One function of a PCI device.
+    Pci(PciAddress),
+    /// All functions of a graphics card.
+    Gpu(GpuFilter),
+    Usb(UsbFilter),
+}
+
+/// What a graphics card is known by; `None` matches any.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct GpuFilter {
+    pub address: Option<PciAddress>,
+    pub vendor: Option<HardwareId>,
+    pub product: Option<HardwareId>,
+}
+
+/// What a USB device is known by; `None` matches any.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct UsbFilter {
+    pub vendor: Option<HardwareId>,
+    pub product: Option<HardwareId>,
+    pub serial: Option<String>,
+    pub bus: Option<u16>,
+    pub number: Option<u16>,
+    /// Whether the VM cannot start without it.
+    pub required: bool,
+}
+
+/// Only engines that make up hardware have a bus to plug it into.
+pub(super) const PLUGGED: Need = Need {
+    ability: Ability::Drives,
+    key: pci::TYPE.name(),
+    refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
+};
+
+pub(super) fn parse_pci(properties: &Properties) -> Result<Device, InvalidKey> {
+    let missing = || bad(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
+    Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(properties)?.ok_or_else(missing)?)))
+}
+
+pub(super) fn parse_gpu(properties: &Properties) -> Result<Device, InvalidKey> {
+    gpu::GPUTYPE.checked(properties)?;
+    Ok(Device::Passthrough(Passthrough::Gpu(GpuFilter {
+        address: gpu::PCI.checked(properties)?,
+        vendor: gpu::VENDORID.checked(properties)?,
+        product: gpu::PRODUCTID.checked(properties)?,
+    })))
+}
+
+pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
+    let filter = UsbFilter {
+        vendor: usb::VENDORID.checked(properties)?,
+        product: usb::PRODUCTID.checked(properties)?,
+        serial: usb::SERIAL.checked(properties)?,
+        bus: usb::BUSNUM.checked(properties)?,
+        number: usb::DEVNUM.checked(properties)?,
+        required: usb::REQUIRED.checked(properties)?,
+    };
+    // It would match the member's own keyboard.
+    if filter == (UsbFilter { required: filter.required, ..UsbFilter::default() }) {
+        return Err(bad(usb::VENDORID.name(), "is missing: lsusb shows it, and the productid after it"));
+    }
+    Ok(Device::Passthrough(Passthrough::Usb(filter)))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_schema::engine::Engine;
+    use basalt_schema::level::LEVEL_9;
+
+    use crate::device::tests::map;
+    use crate::device::{parse, validate};
+
+    #[test]
+    fn only_vms_take_hardware_and_only_once_all_members_know_it() {
+        let pci: &[_] = &[("type", "pci"), ("address", "03:00.0")];
+        let usb: &[_] = &[("type", "usb"), ("vendorid", "046d"), ("busnum", "001")];
+        for given in [pci, usb, &[("type", "gpu")]] {
+            let device = validate(&map(given), None, LEVEL_9).unwrap();
+            assert!(device.check_engine(Engine::Qemu).is_ok() && device.references()[0].is_local());
+            assert_eq!(device.check_engine(Engine::Lxc).unwrap_err().key, "type");
+            assert!(validate(&map(given), None, 2).is_err(), "{given:?}");
+        }
+    }
+
+    #[test]
+    fn a_device_has_to_be_named() {
+        let key = |given: &[(&str, &str)]| parse(&map(given)).unwrap_err().key;
+        assert_eq!(key(&[("type", "pci")]), "address");
+        assert_eq!(key(&[("type", "usb"), ("required", "true")]), "vendorid");
+        assert_eq!(key(&[("type", "gpu"), ("gputype", "mdev")]), "gputype");
+    }
+}

@@ -1,0 +1,9 @@
+//! The kernel's interface to Btrfs: subvolumes, quotas, devices, and the extents of files.
+//!
+//! **Invariants.** Each system call has a safe wrapper. All functions block.
+//!
+//! **Failure.** Errors are those of the kernel. Most calls need `CAP_SYS_ADMIN`.
+
+pub mod call;
+pub mod devices;
+pub mod extents;

@@ -1,0 +1,57 @@
+//! The state of the devices of a file system, as sysfs shows it.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use uuid::Uuid;
+
+use crate::btrfs::kernel::call;
+
+/// Describes the faulty devices of the file system that holds `directory`. `None` also if that is not Btrfs.
+pub fn fault(directory: &Path) -> Option<String> {
+    let id = Uuid::from_bytes(call::filesystem_id(File::open(directory).ok()?).ok()?);
+    fault_in(Path::new(&format!("/sys/fs/btrfs/{id}/devinfo")))
+}
+
+fn fault_in(devinfo: &Path) -> Option<String> {
+    let mut devices: Vec<_> = fs::read_dir(devinfo).ok()?.flatten().map(|entry| entry.path()).collect();
+    devices.sort();
+    let fault = |device: &Path| {
+        let id = device.file_name()?.to_string_lossy();
+        let read = |name: &str| fs::read_to_string(device.join(name)).unwrap_or_default();
+        if read("missing").trim() == "1" {
+            return Some(format!("Btrfs device {id} is missing: replace it with `btrfs replace`"));
+        }
+        // A disk that fails while it is mounted never counts as missing. Without a second one, users get the errors.
+        let counts = read("error_stats");
+        let errors: u64 = counts.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).sum();
+        (errors > 0 && devices.len() > 1).then(|| {
+            format!(
+                "Btrfs device {id} has had errors: replace it, or run `btrfs scrub` and `btrfs device stats --reset`"
+            )
+        })
+    };
+    let faults: Vec<String> = devices.iter().filter_map(|device| fault(device)).collect();
+    (!faults.is_empty()).then(|| faults.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_and_failing_devices_of_a_mirror_are_named() {
+        let devinfo = tempfile::tempdir().unwrap();
+        let set = |id: &str, missing: u8, errors: u8| {
+            let device = devinfo.path().join(id);
+            fs::create_dir_all(&device).unwrap();
+            fs::write(device.join("missing"), format!("{missing}\n")).unwrap();
+            fs::write(device.join("error_stats"), format!("write_errs {errors}\nread_errs 0\n")).unwrap();
+            fault_in(devinfo.path()).unwrap_or_default()
+        };
+        assert_eq!([set("1", 0, 7), set("1", 0, 0), set("2", 0, 0)], ["", "", ""]);
+        assert!(set("2", 0, 7).starts_with("Btrfs device 2 has had errors"));
+        assert!(set("2", 1, 7).starts_with("Btrfs device 2 is missing"));
+        assert_eq!(fault(Path::new("/proc")), None);
+    }
+}

@@ -1,0 +1,118 @@
+//! Identifies the content of a part of a file without reading it.
+//!
+//! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life of
+//! the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
+
+use std::collections::{HashSet, VecDeque};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
+use rustix::fs::{IFlags, ioctl_getflags, syncfs};
+
+use crate::btrfs::kernel::call::{self, Item, number};
+
+/// In a search, the tree of the open file.
+const OWN_TREE: u64 = 0;
+/// The kind of a `struct btrfs_file_extent_item`.
+const EXTENT_DATA: u32 = 108;
+/// Inline data is at most one sector.
+const LARGEST_INLINE: u64 = 64 << 10;
+/// Bytes of the file whose extents are in memory at once.
+const WINDOW: u64 = 256 << 20;
+
+/// The extents of a file that nobody changes.
+#[derive(Debug)]
+pub struct Extents {
+    file: File,
+    inode: u64,
+    filesystem: [u8; 16],
+    /// Extents that start before this offset have been loaded.
+    loaded: u64,
+    pending: VecDeque<Extent>,
+}
+
+#[derive(Debug)]
+struct Extent {
+    range: Range<u64>,
+    /// Transaction, address, and the position in the file of the extent's first byte. `None` for inline data.
+    identity: Option<[u64; 3]>,
+}
+
+impl Extent {
+    /// `None` for a hole and for preallocated space.
+    fn parse(Item { offset, content }: &Item) -> Option<Self> {
+        const REGULAR: u8 = 1;
+        const PREALLOCATED: u8 = 2;
+        match (content.get(20).copied(), [0, 21, 37, 45].map(|at| number(content, at))) {
+            (Some(PREALLOCATED), _) | (Some(REGULAR), [_, Some(0), ..]) => None,
+            (Some(REGULAR), [Some(transaction), Some(address), Some(skipped), Some(length)]) => Some(Extent {
+                range: *offset..offset.saturating_add(length),
+                identity: Some([transaction, address, offset.wrapping_sub(skipped)]),
+            }),
+            _ => Some(Extent { range: *offset..offset.saturating_add(LARGEST_INLINE), identity: None }),
+        }
+    }
+}
+
+impl Extents {
+    /// `None` if the file is not on Btrfs or is written in place (`nodatacow`), or if this process may not search its tree.
+    pub fn open(path: &Path) -> io::Result<Option<Self>> {
+        let file = File::open(path)?;
+        let found = file.metadata()?;
+        if !found.is_file()
+            || fstatfs(&file)?.filesystem_type() != BTRFS_SUPER_MAGIC
+            || ioctl_getflags(&file)?.contains(IFlags::NOCOW)
+            || call::items(&file, OWN_TREE, found.ino(), EXTENT_DATA, 0..=0).is_err()
+        {
+            return Ok(None);
+        }
+        // Unwritten data has no extents, and the number of an uncommitted transaction may be used again after a crash.
+        syncfs(&file)?;
+        let filesystem = call::filesystem_id(&file)?;
+        Ok(Some(Extents { file, inode: found.ino(), filesystem, loaded: 0, pending: VecDeque::new() }))
+    }
+
+    /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
+    pub fn identify(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+        while self.loaded < end {
+            let items =
+                call::items(&self.file, OWN_TREE, self.inode, EXTENT_DATA, self.loaded..=self.loaded + WINDOW - 1)?;
+            self.pending.extend(items.iter().filter_map(Extent::parse));
+            self.loaded += WINDOW;
+        }
+        while self.pending.front().is_some_and(|extent| extent.range.end <= start) {
+            self.pending.pop_front();
+        }
+        let mut numbers = vec![start, end];
+        for Extent { range, identity } in self.pending.iter().take_while(|extent| extent.range.start < end) {
+            let Some(identity) = identity else { return Ok(None) };
+            numbers.extend(identity);
+            numbers.extend([range.start.max(start), range.end.min(end)]);
+        }
+        Ok(Some(numbers.into_iter().flat_map(u64::to_le_bytes).chain(self.filesystem).collect()))
+    }
+}
+
+/// The addresses of the extents of several files, which show what they share through reflinks.
+#[derive(Debug, Default)]
+pub struct Shared(HashSet<u64>);
+
+impl Shared {
+    /// Adds a file, and returns how many of its bytes are in extents that were added before. 0 on other file systems.
+    pub fn add(&mut self, file: &File) -> io::Result<u64> {
+        if fstatfs(file)?.filesystem_type() != BTRFS_SUPER_MAGIC {
+            return Ok(0);
+        }
+        let items = call::items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
+        let extents = || items.iter().filter_map(Extent::parse).filter_map(|one| Some((one.identity?[1], one.range)));
+        let known = extents().filter(|(address, _)| self.0.contains(address));
+        let shared = known.map(|(_, range)| range.end - range.start).sum();
+        // Only now: a file that was partly overwritten refers to one extent several times.
+        self.0.extend(extents().map(|(address, _)| address));
+        Ok(shared)
+    }
+}

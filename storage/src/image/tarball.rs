@@ -1,0 +1,357 @@
+//! Reads a tar stream with bounded memory: old and ustar headers, GNU long names, labels, incremental backups and sparse
+//! files, pax records (names, sizes, owners, times, extended attributes, sparse files), and archives joined to one.
+//!
+//! A reader of our own, over the header type of the `tar` crate, because that crate's archive reads extension records
+//! of any length into memory, and accepts an archive that was cut off between two members as complete.
+//!
+//! **Failure.** A damaged or truncated archive is an I/O error. Paths and links are not checked here: see
+//! [`super::rules`].
+
+use std::io::{self, Read};
+
+use crate::confined::NodeKind;
+use tar::Header;
+
+mod pax;
+mod sparse;
+
+use pax::Records;
+use sparse::Segment;
+
+const BLOCK: usize = 512;
+/// Extension records and sparse maps above this are refused.
+const MAX_EXTENSION: u64 = 1 << 20;
+/// Type of a directory in an incremental backup by GNU tar.
+const INCREMENTAL: u8 = b'D';
+
+/// Type of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemberKind {
+    File,
+    Dir,
+    Symlink,
+    HardLink,
+    Fifo,
+    Device,
+}
+
+/// One member of an archive, as its headers describe it; nothing is checked yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    pub path: Vec<u8>,
+    pub link: Vec<u8>,
+    pub kind: MemberKind,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub modified: (i64, u32),
+    /// Type and number of a device node.
+    pub device: Option<(NodeKind, u64)>,
+    /// Length of the resulting file.
+    pub size: u64,
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Where the stored bytes belong in the file.
+    segments: Vec<Segment>,
+}
+
+impl Member {
+    /// Bytes of the file that are not holes.
+    pub fn stored(&self) -> u64 {
+        match self.kind {
+            MemberKind::File => self.segments.iter().map(|segment| segment.length).sum(),
+            MemberKind::Dir | MemberKind::Symlink | MemberKind::HardLink | MemberKind::Fifo | MemberKind::Device => 0,
+        }
+    }
+}
+
+/// A tar stream.
+#[derive(Debug)]
+pub struct TarReader<R> {
+    stream: R,
+    /// Unread bytes of the current member, with padding.
+    pending: u64,
+    /// Whether the end marker was read.
+    ended: bool,
+}
+
+/// Extension headers, which describe the member after them.
+#[derive(Default)]
+struct Extensions {
+    path: Option<Vec<u8>>,
+    link: Option<Vec<u8>>,
+    pax: Records,
+}
+
+impl<R: Read> TarReader<R> {
+    pub fn new(stream: R) -> Self {
+        TarReader { stream, pending: 0, ended: false }
+    }
+
+    /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was cut
+    /// off.
+    pub fn next_member(&mut self) -> io::Result<Option<Member>> {
+        if self.ended {
+            return Ok(None);
+        }
+        let mut extensions = Extensions::default();
+        loop {
+            let pending = std::mem::take(&mut self.pending);
+            self.discard(pending)?;
+            let Some(header) = self.header()? else {
+                self.ended = true;
+                return Ok(None);
+            };
+            let stored = size(&header)?;
+            match header.entry_type().as_byte() {
+                b'L' => extensions.path = Some(until_zero(self.extension(stored)?)),
+                b'K' => extensions.link = Some(until_zero(self.extension(stored)?)),
+                b'x' | b'X' => extensions.pax = Records::parse(&self.extension(stored)?)?,
+                // Global records describe the archive, not its members.
+                b'g' if Records::parse(&self.extension(stored)?)?.get("GNU.volume.offset").is_some() => {
+                    return Err(later_volume());
+                }
+                b'g' => {}
+                b'M' => return Err(later_volume()),
+                // The archive's label.
+                b'V' => {
+                    self.pending = padded(stored)?;
+                    extensions = Extensions::default();
+                }
+                _ => return self.member(&header, extensions).map(Some),
+            }
+        }
+    }
+
+    /// Calls `take` with the member's data, each run with its offset. Holes are left out.
+    pub fn data(&mut self, member: &Member, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+        let longest = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
+        let mut buffer = vec![0u8; usize::try_from(longest).unwrap_or(usize::MAX).min(128 << 10)];
+        for segment in &member.segments {
+            let mut done = 0;
+            while done < segment.length {
+                let want = buffer.len().min(usize::try_from(segment.length - done).unwrap_or(usize::MAX));
+                let got = self.stream.read(&mut buffer[..want])?;
+                if got == 0 {
+                    return Err(cut_off());
+                }
+                self.pending -= got as u64;
+                take(segment.offset + done, &buffer[..got])?;
+                done += got as u64;
+            }
+        }
+        Ok(())
+    }
+
+    /// The member's data as a stream. It must not have holes.
+    pub fn stream(&mut self, member: &Member) -> io::Result<impl Read> {
+        match member.segments.as_slice() {
+            [] | [Segment { offset: 0, .. }] if member.stored() == member.size => {
+                Ok(MemberData { reader: self, left: member.size })
+            }
+            _ => Err(bad("an entry has holes but cannot be sparse")),
+        }
+    }
+
+    /// Reads the rest of the stream, so that the checksum of its compression is verified.
+    pub fn finish(mut self) -> io::Result<()> {
+        io::copy(&mut self.stream, &mut io::sink()).map(|_| ())
+    }
+
+    /// The next header. Zeros mark the end, unless another archive was appended (`tar -A`, `cat`). Anything else behind
+    /// them means nothing.
+    fn header(&mut self) -> io::Result<Option<Header>> {
+        let (mut header, mut ended) = (Header::new_old(), false);
+        while self.block(header.as_mut_bytes())? {
+            if header.as_bytes().iter().all(|byte| *byte == 0) {
+                ended = true;
+            } else if is_header(&header) {
+                return Ok(Some(header));
+            } else if ended {
+                return Ok(None);
+            } else {
+                return Err(bad("a header checksum does not match"));
+            }
+        }
+        if ended { Ok(None) } else { Err(cut_off()) }
+    }
+
+    /// Reads a block; `false` if the stream ends before it is whole.
+    fn block(&mut self, block: &mut [u8; BLOCK]) -> io::Result<bool> {
+        let mut filled = 0;
+        while filled < BLOCK {
+            match self.stream.read(&mut block[filled..]) {
+                Ok(0) => return Ok(false),
+                Ok(got) => filled += got,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(map_eof(error)),
+            }
+        }
+        Ok(true)
+    }
+
+    /// The content of an extension header.
+    fn extension(&mut self, length: u64) -> io::Result<Vec<u8>> {
+        if length > MAX_EXTENSION {
+            return Err(bad("an extension record is too long"));
+        }
+        let mut bytes = vec![0u8; usize::try_from(length).map_err(|_| bad("an extension record is too long"))?];
+        self.stream.read_exact(&mut bytes).map_err(map_eof)?;
+        self.discard(padding(length))?;
+        Ok(bytes)
+    }
+
+    fn member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
+        let pax = &extensions.pax;
+        let kind = kind(header)?;
+        let stored = match kind {
+            MemberKind::HardLink if pax.get("size").is_none() => 0,
+            MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| size(header), Ok)?,
+            // Its data are the names in the directory.
+            MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL => size(header)?,
+            // Old writers set a size on links and directories, but no data follows.
+            MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,
+        };
+        self.pending = padded(stored)?;
+        let sparse = match (header.as_gnu(), header.entry_type().is_gnu_sparse()) {
+            (Some(gnu), true) => Some(sparse::gnu(gnu, &mut self.stream)?),
+            (None, true) => return Err(bad("a sparse entry has no GNU header")),
+            (_, false) if pax.has_prefix("GNU.sparse.") => {
+                let (map, taken) = sparse::pax(pax, &mut self.stream, stored)?;
+                self.pending -= taken;
+                Some(map)
+            }
+            (_, false) => None,
+        };
+        let in_stream = stored - (stored + padding(stored) - self.pending);
+        let (segments, size) = sparse::validate(sparse, in_stream)?;
+        let old = header.as_old();
+        let name = pax.get("GNU.sparse.name").or(pax.get("path")).map(<[u8]>::to_vec);
+        Ok(Member {
+            path: name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned()),
+            link: pax
+                .get("linkpath")
+                .map(<[u8]>::to_vec)
+                .or(extensions.link)
+                .unwrap_or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default()),
+            kind: if kind == MemberKind::File && old_style_dir(header) { MemberKind::Dir } else { kind },
+            mode: number(&old.mode, || header.mode())? & 0o7777,
+            uid: id(pax.number("uid")?.map_or_else(|| number(&old.uid, || header.uid()), Ok)?)?,
+            gid: id(pax.number("gid")?.map_or_else(|| number(&old.gid, || header.gid()), Ok)?)?,
+            modified: match pax.time("mtime")? {
+                Some(time) => time,
+                None => (i64::try_from(number(&old.mtime, || header.mtime())?).unwrap_or(0), 0),
+            },
+            device: device(header),
+            size,
+            xattrs: pax.xattrs(),
+            segments,
+        })
+    }
+
+    fn discard(&mut self, length: u64) -> io::Result<()> {
+        let skipped = io::copy(&mut (&mut self.stream).take(length), &mut io::sink())?;
+        if skipped == length { Ok(()) } else { Err(cut_off()) }
+    }
+}
+
+/// The unread data of a member.
+struct MemberData<'a, R> {
+    reader: &'a mut TarReader<R>,
+    left: u64,
+}
+
+impl<R: Read> Read for MemberData<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let want = buffer.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let got = self.reader.stream.read(&mut buffer[..want])?;
+        if got == 0 && want > 0 {
+            return Err(cut_off());
+        }
+        self.reader.pending -= got as u64;
+        self.left -= got as u64;
+        Ok(got)
+    }
+}
+
+/// Some writers leave a field blank instead of writing zero.
+fn number<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { read() }
+}
+
+fn size(header: &Header) -> io::Result<u64> {
+    number(&header.as_old().size, || header.entry_size())
+}
+
+fn kind(header: &Header) -> io::Result<MemberKind> {
+    Ok(match header.entry_type().as_byte() {
+        b'0' | 0 | b'7' | b'S' => MemberKind::File,
+        b'1' => MemberKind::HardLink,
+        b'2' => MemberKind::Symlink,
+        b'3' | b'4' => MemberKind::Device,
+        b'5' | INCREMENTAL => MemberKind::Dir,
+        b'6' => MemberKind::Fifo,
+        other => return Err(bad(&format!("an entry has unknown type {:?}", char::from(other)))),
+    })
+}
+
+/// The type and number of a device node. An old header has no number.
+fn device(header: &Header) -> Option<(NodeKind, u64)> {
+    let kind = match header.entry_type().as_byte() {
+        b'3' => NodeKind::CharDevice,
+        b'4' => NodeKind::BlockDevice,
+        _ => return None,
+    };
+    let (major, minor) = (header.device_major().ok()??, header.device_minor().ok()??);
+    Some((kind, rustix::fs::makedev(major, minor)))
+}
+
+/// Before POSIX, a directory was a file whose name ends with a slash.
+fn old_style_dir(header: &Header) -> bool {
+    header.as_ustar().is_none() && header.as_gnu().is_none() && header.path_bytes().ends_with(b"/")
+}
+
+fn id(value: u64) -> io::Result<u32> {
+    // The highest id means "unchanged" to chown.
+    u32::try_from(value).ok().filter(|id| *id != u32::MAX).ok_or_else(|| bad("an owner id is too large"))
+}
+
+fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
+    let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+    bytes.truncate(end);
+    bytes
+}
+
+/// Whether a block is a header, by its checksum.
+pub fn is_header(header: &Header) -> bool {
+    let bytes = header.as_bytes();
+    let sum: u32 = bytes[..148].iter().chain(&bytes[156..]).map(|byte| u32::from(*byte)).sum::<u32>() + 8 * 32;
+    header.cksum().is_ok_and(|stated| stated == sum)
+}
+
+fn padded(length: u64) -> io::Result<u64> {
+    length.checked_add(padding(length)).ok_or_else(|| bad("a size is too large"))
+}
+
+/// Members are padded to whole blocks.
+fn padding(length: u64) -> u64 {
+    length.wrapping_neg() % BLOCK as u64
+}
+
+fn map_eof(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::UnexpectedEof && error.raw_os_error().is_none() { cut_off() } else { error }
+}
+
+fn later_volume() -> io::Error {
+    bad("it is a later volume of a multi-volume archive: create the archive as one file")
+}
+
+fn cut_off() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off")
+}
+
+fn bad(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+#[cfg(test)]
+mod tests;
