@@ -73,7 +73,8 @@ impl Recorder {
             table.iter().filter_map(|route| Some(route.path.strip_suffix('}')?.rsplit_once("/{")?.0)).collect();
         let mut routes = BTreeMap::<String, BTreeMap<Verb, Facts>>::new();
         for route in table {
-            let (verb, need) = (route.description.verb, route.rules.need);
+            let verb = route.description.verb;
+            let need = route.rules.need;
             // Plans are posted, but only need the right to look.
             let changes = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
             let facts = Facts {

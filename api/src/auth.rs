@@ -64,7 +64,8 @@ fn tls(certificate: Option<&Arc<PeerCertificate>>, remote: SocketAddr, view: &St
 /// # Errors
 /// A token or a login is not valid, or cannot be checked; or see [`of_connection`].
 pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Result<Identity, Error> {
-    let (origin, headers) = (request.extensions.get::<Origin>(), &request.headers);
+    let origin = request.extensions.get::<Origin>();
+    let headers = &request.headers;
     if let Some(Origin::Tls { remote, .. }) = origin {
         if let Some(token) = bearer_token(headers) {
             return Box::pin(bearer(api, token, *remote)).await;

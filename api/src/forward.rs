@@ -92,11 +92,13 @@ impl Forwarder {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client) = client
         {
-            let (server, login) = (hyper::upgrade::on(&mut response), who.local_login.clone());
+            let server = hyper::upgrade::on(&mut response);
+            let login = who.local_login.clone();
             self.tasks.spawner.spawn("api proxied stream", async move {
                 match tokio::try_join!(client, server) {
                     Ok((client, server)) => {
-                        let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
+                        let mut client = TokioIo::new(client);
+                        let mut server = TokioIo::new(server);
                         // The stream ends when either side disconnects; no client is left to notify.
                         tokio::select! {
                             _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, 65536, 65536) => {}

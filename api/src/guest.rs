@@ -55,7 +55,8 @@ where
 {
     let place = Arc::new(place);
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (api, place) = (Arc::clone(&api), Arc::clone(&place));
+        let api = Arc::clone(&api);
+        let place = Arc::clone(&place);
         async move { Ok::<_, Infallible>(answer(&api, id, &place, request.map(Body::new)).await) }
     });
     let mut http = http1::Builder::new();
@@ -102,7 +103,8 @@ struct Guest<'a> {
 
 impl Guest<'_> {
     async fn answer(&self, request: Request) -> Result<Answer, Error> {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match (method.as_str(), path.as_slice()) {
             ("GET", []) => Ok(Answer::Json(json!(["/1.0"]))),

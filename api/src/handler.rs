@@ -167,7 +167,8 @@ impl Erased {
         let (mut parts, body) = request.into_parts();
         let path = Path::<VecDeque<(String, String)>>::from_request_parts(&mut parts, &()).await;
         let call = HttpCall::of(api, Request::from_parts(parts, body)).await?;
-        let (who, request) = (call.who.clone(), call.request.clone());
+        let who = call.who.clone();
+        let request = call.request.clone();
         let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
         let body = if self.reads_body { request.body().await? } else { Bytes::new() };
         match (self.run)(Input { call, path, body })?.await {

@@ -83,7 +83,8 @@ mod tests {
                 let kind = if by_kind { format!(" {kind} |") } else { String::new() };
                 let live = if key.live { "yes" } else { "no" };
                 let default = if key.default.is_empty() { "none" } else { key.default };
-                let (takes, help) = (key.check.describe(), key.help);
+                let takes = key.check.describe();
+                let help = key.help;
                 writeln!(page, "| `{}` |{kind} {takes} | {default} | {live} | {help} |", key.name).unwrap();
             }
         }

@@ -171,7 +171,8 @@ impl Relay {
         self.0.upstreams.send_modify(|known| {
             known.insert(node, Upstream::Connecting);
         });
-        let (relay, stopped) = (self.clone(), stop.clone());
+        let relay = self.clone();
+        let stopped = stop.clone();
         self.0.spawner.spawn("event subscription", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}

@@ -145,7 +145,8 @@ struct Listener {
 
 impl Listener {
     fn new(router: Router, limits: Limits, shutdown: CancellationToken) -> Arc<Self> {
-        let (crowd, refused) = (Crowd::new(limits.connections), Arc::new(Semaphore::new(REFUSED)));
+        let crowd = Crowd::new(limits.connections);
+        let refused = Arc::new(Semaphore::new(REFUSED));
         Arc::new(Listener { router, limits, crowd, refused, spawner: Spawner::new(shutdown) })
     }
 
@@ -211,9 +212,10 @@ pub async fn serve_unix(listener: UnixListener, router: Router, limits: Limits, 
             continue;
         };
         let uid = stream.peer_cred().map_or(u32::MAX, |c| c.uid());
-        let (conn, last) = (shared.clone(), last.clone());
+        let conn = shared.clone();
+        let last = last.clone();
         shared.spawner.spawn_to_end("api unix connection", async move {
-            speak(&conn, stream, (last.origin(uid), place), Speaks::Http1).await;
+            speak(&conn, stream, last.origin(uid), place, Speaks::Http1).await;
         });
     }
     shared.drain().await;
@@ -260,12 +262,13 @@ where
         };
         let Some(config) = reception.tls.load_full() else { continue };
         let proxied = reception.proxies.load().contains(&remote.ip().to_canonical());
-        let shaken = handshake(stream, (config, reception.other.clone()), shared.limits.handshake, (remote, proxied));
+        let shaken = handshake(stream, config, reception.other.clone(), shared.limits.handshake, remote, proxied);
         let Some(place) = shared.crowd.enter().await else {
             shared.refuse(async move { shaken.await.map(|(stream, ..)| stream) });
             continue;
         };
-        let (conn, other) = (shared.clone(), reception.other.clone());
+        let conn = shared.clone();
+        let other = reception.other.clone();
         shared.spawner.spawn_to_end("api tls connection", async move {
             let shaken = tokio::select! {
                 shaken = shaken => shaken,
@@ -278,7 +281,7 @@ where
                     let _busy = place.busy();
                     (other.serve)(stream).await;
                 }
-                None => speak(&conn, stream, (origin, place), speaks).await,
+                None => speak(&conn, stream, origin, place, speaks).await,
             }
         });
     }
@@ -297,9 +300,11 @@ type Tls = tokio_rustls::server::TlsStream<TcpStream>;
 /// proxy reports the client's address.
 async fn handshake(
     mut stream: TcpStream,
-    (config, other): (Arc<ServerConfig>, Option<OtherProtocol>),
+    config: Arc<ServerConfig>,
+    other: Option<OtherProtocol>,
     deadline: Duration,
-    (remote, proxied): (SocketAddr, bool),
+    remote: SocketAddr,
+    proxied: bool,
 ) -> Option<(Tls, Option<Arc<PeerCertificate>>, SocketAddr)> {
     let _ = stream.set_nodelay(true);
     let accepting = async {
@@ -342,15 +347,17 @@ fn last_word(code: u16, phrase: &str, why: &str) -> Vec<u8> {
 }
 
 /// Serves HTTP on one connection until it ends, must make way, or shutdown began and the running request is answered.
-async fn speak<S>(shared: &Listener, stream: S, (origin, place): (Origin, Place), speaks: Speaks)
+async fn speak<S>(shared: &Listener, stream: S, origin: Origin, place: Place, speaks: Speaks)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (router, used) = (shared.router.clone(), place.clone());
+    let router = shared.router.clone();
+    let used = place.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(origin.clone());
-        let (router, busy) = (router.clone(), used.busy());
+        let router = router.clone();
+        let busy = used.busy();
         async move {
             let response = router.oneshot(request).await.unwrap_or_else(|never| match never {});
             Ok::<Response<Body>, Infallible>(response.map(|body| busy.with(body)))

@@ -37,7 +37,8 @@ pub fn with_console(router: Router, directory: PathBuf) -> Router {
 }
 
 async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next) -> Response {
-    let (path, reads) = (request.uri().path(), matches!(*request.method(), Method::GET | Method::HEAD));
+    let path = request.uri().path();
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     let response = match path.strip_prefix(ROOT) {
         Some(name) if reads => page(&directory, name, gzip::accepts(request.headers())).await,
         Some(_) => (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response(),

@@ -18,7 +18,8 @@ use crate::dialect::Dialect;
 pub(crate) fn serves(api: &Api, request: &Request) -> bool {
     let alone = api.tasks.cluster.standing().me == NodeId::default();
     let local = matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. }));
-    let (method, headers) = (request.method(), request.headers());
+    let method = request.method();
+    let headers = request.headers();
     let served = match *method {
         Method::GET | Method::HEAD => Dialect::of(headers) == Dialect::Incus || is_admin(headers),
         _ => creates_cluster(method, request.uri().path(), headers),

@@ -75,7 +75,9 @@ impl Downtimes {
 
     /// The guest is running, either after a start that began at `start` or because it has resumed.
     pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
-        let (moved, id, pools) = (self.lock().remove(&instance.id), instance.id, &ctx.pools);
+        let moved = self.lock().remove(&instance.id);
+        let id = instance.id;
+        let pools = &ctx.pools;
         if let Some(moved) = moved {
             ctx.metrics.move_downtime.observe(moved.begun.elapsed().as_secs_f64());
         }
@@ -113,7 +115,8 @@ pub fn remove(pools: &Pools, id: InstanceId) {
 }
 
 fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
-    let (directory, text) = (directory(pools), serde_json::to_vec(&known).unwrap_or_default());
+    let directory = directory(pools);
+    let text = serde_json::to_vec(&known).unwrap_or_default();
     let kept = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
     if let Err(error) = kept {
         tracing::debug!(instance = %id, %error, "cannot record its stop and start times");

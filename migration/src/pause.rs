@@ -37,7 +37,8 @@ impl LockedVolumes {
     ) -> Result<Self, StepError> {
         // One order for all callers prevents deadlocks.
         let wanted: BTreeMap<VolumeId, SnapshotId> = wanted.iter().copied().collect();
-        let (mut snapshots, mut held) = (Vec::new(), Vec::new());
+        let mut snapshots = Vec::new();
+        let mut held = Vec::new();
         for (volume, snapshot) in wanted {
             let pool = view.pool_of(volume).ok_or("one of its storage volumes no longer exists")?;
             snapshots.push((ctx.pools.get(&pool)?, volume, snapshot));
@@ -218,7 +219,8 @@ pub async fn while_paused<T>(
     for guest in guests {
         locks.push(ctx.paused.lock(guest.id).await);
     }
-    let (mut running, mut failed) = (Vec::new(), None);
+    let mut running = Vec::new();
+    let mut failed = None;
     for guest in guests {
         let ran = pause(ctx, guest).await;
         // One that could not be paused may be paused nevertheless.
@@ -278,7 +280,8 @@ async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
     if driver.inspect(guest.id).await?.is_none_or(|found| found.state != State::Running) {
         return Ok(false);
     }
-    let (directory, name) = (directory(ctx), guest.id.to_string());
+    let directory = directory(ctx);
+    let name = guest.id.to_string();
     let noted = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
     noted.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
     match driver.pause(guest.id).await {

@@ -73,7 +73,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_vm_is_paused_for_one_disk_at_a_time() {
-        let (paused, [one, other]) = (Paused::default(), [1, 2].map(|id| InstanceId(Uuid::from_u128(id))));
+        let paused = Paused::default();
+        let [one, other] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
         let first = paused.lock(one).await;
         assert!(paused.contains(one) && !paused.contains(other));
         assert!(paused.lock(one).now_or_never().is_none() && paused.lock(other).now_or_never().is_some());

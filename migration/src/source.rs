@@ -17,7 +17,8 @@ use crate::vm_transport::OutgoingId;
 
 /// Runs one pass for an instance that is being moved away, and is not to run here any more.
 pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, moving: &Move) -> Pass {
-    let (id, target_epoch) = (instance.id, moving.target_epoch);
+    let id = instance.id;
+    let target_epoch = moving.target_epoch;
     match moving.stage() {
         Some(LiveStage::Stopping) => {}
         // While the VM is sent, its task leaves it alone: see `vm`.

@@ -52,7 +52,9 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             }
         }
         Ok(()) => {
-            let (id, target_epoch, at) = (instance.id, moving.target_epoch, ctx.clock.now());
+            let id = instance.id;
+            let target_epoch = moving.target_epoch;
+            let at = ctx.clock.now();
             Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at })
         }
         Err(StepError::Overtaken) => {
@@ -67,7 +69,8 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             tracing::warn!(instance = %instance.name, reason, "cannot complete the move; aborting it");
             ctx.metrics.failures.inc();
             let reason = recorded(view, instance.id, ctx.me, &reason);
-            let (id, target_epoch) = (instance.id, moving.target_epoch);
+            let id = instance.id;
+            let target_epoch = moving.target_epoch;
             Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
     };
@@ -80,7 +83,8 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Pass::Again,
         // The instance is not allowed in its new form, for example because of a limit of its new project.
         Err(ProposeError::Rejected(why)) => {
-            let (id, target_epoch) = (instance.id, moving.target_epoch);
+            let id = instance.id;
+            let target_epoch = moving.target_epoch;
             let abort = InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() };
             match ctx.cluster.propose(Command::Instance(abort)).await {
                 Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
@@ -117,8 +121,8 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         // A member that cannot reach the pool must not become the owner.
         store.volumes.space().await?;
     }
-    let has = is_shared || has_root(ctx, view, (instance, moving), &store).await?;
-    let mut carried = MovingVolumes::find(&**agent, view, (instance, moving)).await?;
+    let has = is_shared || has_root(ctx, view, instance, moving, &store).await?;
+    let mut carried = MovingVolumes::find(&**agent, view, instance, moving).await?;
     if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
         // The guest would be down for all that time.
         return Err(Move::TARGET_RESTARTED.into());
@@ -151,15 +155,15 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let has = match moving.live {
         Some(live) if live.stage == LiveStage::Copying => {
             // Before anything is copied, in vain.
-            let keeps_memory = keeps_memory(ctx, (instance, moving), live).await?;
+            let keeps_memory = keeps_memory(ctx, instance, moving, live).await?;
             // The engine knows what changes on the disk of a VM, and need not look for it like another round here.
             let is_helped = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
             let budget = live.budget_ms.filter(|_| !keeps_memory).map(Duration::from_millis);
             let rounds = incoming_volume
-                .rounds(Source { runs: true, ..source.clone() }, (budget, is_helped), (has, &mut carried))
+                .rounds(Source { runs: true, ..source.clone() }, budget, is_helped, has, &mut carried)
                 .await?;
             if keeps_memory && incoming_volume.stage() == Some(LiveStage::Copying) {
-                vm::take_over(agent, (instance, moving), incoming_volume.paused_and_over(rounds)).await?;
+                vm::take_over(agent, instance, moving, incoming_volume.paused_and_over(rounds)).await?;
                 let settled = async {
                     incoming_volume.ready().await?;
                     vm::settle(ctx, instance).await
@@ -176,14 +180,15 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         }
         Some(_) | None => has,
     };
-    incoming_volume.complete(&source, (has, &mut carried)).await
+    incoming_volume.complete(&source, has, &mut carried).await
 }
 
 /// Whether this member has the root volume from this move already. Any other one is removed.
 async fn has_root(
     ctx: &Context,
     view: &StateView,
-    (instance, moving): (&Instance, &Move),
+    instance: &Instance,
+    moving: &Move,
     store: &Store,
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
@@ -203,7 +208,7 @@ async fn has_root(
 }
 
 /// Whether the guest can resume here with its memory state. All others are stopped and restarted.
-async fn keeps_memory(ctx: &Context, (instance, moving): (&Instance, &Move), live: Live) -> Result<bool, StepError> {
+async fn keeps_memory(ctx: &Context, instance: &Instance, moving: &Move, live: Live) -> Result<bool, StepError> {
     if instance.spec.kind == Kind::Container {
         return Ok(false);
     }
@@ -238,11 +243,12 @@ impl IncomingVolume<'_> {
     }
 
     /// Fetches the volume, or what is missing if this member `has` it, and the `carried` volumes.
-    async fn fetch(&self, source: &Source, (has, carried): (bool, &mut MovingVolumes<'_>)) -> Result<(), StepError> {
-        let (ctx, progress) = (self.ctx, Progress::new());
+    async fn fetch(&self, source: &Source, has: bool, carried: &mut MovingVolumes<'_>) -> Result<(), StepError> {
+        let ctx = self.ctx;
+        let progress = Progress::new();
         let all = async {
             if !self.is_shared {
-                volume::bring(&ctx.transfers, source, (self.store, self.pool), self.to, has, &progress).await?;
+                volume::bring(&ctx.transfers, source, self.store, self.pool, self.to, has, &progress).await?;
             }
             carried.fetch(source.runs).await
         };
@@ -257,13 +263,15 @@ impl IncomingVolume<'_> {
     async fn rounds(
         &self,
         source: Source,
-        (budget, once): (Option<Duration>, bool),
-        (mut has, carried): (bool, &mut MovingVolumes<'_>),
+        budget: Option<Duration>,
+        once: bool,
+        mut has: bool,
+        carried: &mut MovingVolumes<'_>,
     ) -> Result<u64, StepError> {
         let mut copying = Copying::begin(self.ctx, self.to.id, budget);
         loop {
             let begun = Instant::now();
-            self.fetch(&source, (has, &mut *carried)).await?;
+            self.fetch(&source, has, &mut *carried).await?;
             has = true;
             if copying.is_enough(begun.elapsed())? || once {
                 return Ok(copying.count());
@@ -281,8 +289,9 @@ impl IncomingVolume<'_> {
     }
 
     /// Fetches what is left once the guest is down.
-    async fn complete(&self, source: &Source, (has, carried): (bool, &mut MovingVolumes<'_>)) -> Result<(), StepError> {
-        let (downtimes, id) = (&self.ctx.downtimes, self.id());
+    async fn complete(&self, source: &Source, has: bool, carried: &mut MovingVolumes<'_>) -> Result<(), StepError> {
+        let downtimes = &self.ctx.downtimes;
+        let id = self.id();
         if self.moving.live.is_some() {
             self.ready().await?;
             match self.stage() {
@@ -291,7 +300,7 @@ impl IncomingVolume<'_> {
                 None => downtimes.forget(id),
             }
         }
-        self.fetch(source, (has, carried)).await?;
+        self.fetch(source, has, carried).await?;
         downtimes.copied(id);
         Ok(())
     }
@@ -299,7 +308,8 @@ impl IncomingVolume<'_> {
     /// Has the source stop the guest.
     async fn stop(&self) -> Result<(), StepError> {
         self.ctx.downtimes.begin(self.id());
-        let (id, target_epoch) = (self.id(), self.moving.target_epoch);
+        let id = self.id();
+        let target_epoch = self.moving.target_epoch;
         let stop = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopping };
         match self.ctx.cluster.propose(Command::Instance(stop)).await {
             // It has ended by itself, or the move is over.
@@ -316,7 +326,8 @@ impl IncomingVolume<'_> {
     /// Shows how often the source copies a VM's disk after the `rounds` here, records when the VM is paused there, and
     /// buffers its packets from then on. Returns once the move has ended in another way.
     async fn paused_and_over(&self, rounds: u64) {
-        let (ctx, id) = (self.ctx, self.id());
+        let ctx = self.ctx;
+        let id = self.id();
         let paused = async {
             let mut view = ctx.cluster.view();
             while self.stage() == Some(LiveStage::Copying) {

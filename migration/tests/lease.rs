@@ -21,7 +21,8 @@ fn one_fault_stops_no_guest_on_a_healthy_member() {
 
 #[test]
 fn a_guest_never_runs_at_two_owners() {
-    let (mut takeovers, mut gap) = (0, u64::MAX);
+    let mut takeovers = 0;
+    let mut gap = u64::MAX;
     for seed in 0..RUNS {
         let run = Cluster::new(seed).run();
         (takeovers, gap) = (takeovers + run.takeovers, gap.min(run.gap));

@@ -96,7 +96,8 @@ impl Controller for WebCertificates {
         let entity = "/1.0/cluster/web-certificate".to_owned();
         let cause = Cause { kind: Kind::WebCertificate, project: None, entity, node: None };
         let found: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
-        let (view, ours) = (self.cluster.view(), |cause: &Cause| cause.kind == Kind::WebCertificate);
+        let view = self.cluster.view();
+        let ours = |cause: &Cause| cause.kind == Kind::WebCertificate;
         let warnings = warning::updates(&view, &found, ours, self.clock.now(), || WarningId(uuid::Uuid::new_v4()));
         let answered = view.secrets.acme_challenge.as_ref().map(|_| ClusterCommand::SetAcmeChallenge(None));
         for command in warnings.into_iter().map(Command::Warning).chain(answered.map(Command::Cluster)) {

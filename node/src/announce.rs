@@ -89,7 +89,7 @@ pub async fn run(
     loop {
         let known = chassis.borrow_and_update().clone();
         let offer = abilities.offer();
-        if !notify(&*cluster, me, &abilities, (known, offer), &shutdown).await {
+        if !notify(&*cluster, me, &abilities, known, offer, &shutdown).await {
             return;
         }
         if !chassis_may_change && offer.is_none() {
@@ -108,7 +108,8 @@ async fn notify(
     cluster: &dyn Cluster,
     me: NodeId,
     abilities: &Abilities,
-    (chassis, offer): (Option<String>, Option<Offer>),
+    chassis: Option<String>,
+    offer: Option<Offer>,
     shutdown: &Shutdown,
 ) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));

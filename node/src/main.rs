@@ -88,7 +88,8 @@ fn start() -> anyhow::Result<()> {
     }
     runtime.block_on(async {
         let shutdown = Shutdown::new();
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         let node = basalt_node::run(config, shutdown.clone());
         tokio::pin!(node);
         loop {

@@ -37,7 +37,8 @@ const CONNECT: Duration = Duration::from_secs(2);
 /// Makes this member the only voter, and returns a message for the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
     let replica = read(options)?;
-    let (me, others) = (member(&replica)?.name.clone(), others(&replica));
+    let me = member(&replica)?.name.clone();
+    let others = others(&replica);
     if replica.voters.iter().eq([&replica.identity.node_id]) {
         return Ok(format!("{me} is already the only voter: nothing was changed.\nStart basaltd.{others}"));
     }

@@ -47,7 +47,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let Built { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
     let records_shutdown = services.records_shutdown.clone();
-    let (cluster, drivers) = (services.cluster.clone(), services.drivers.clone());
+    let cluster = services.cluster.clone();
+    let drivers = services.drivers.clone();
     // The first request may have to be forwarded, before the member's tasks have started.
     if let Some(identity) = raft.identity() {
         services.peers.identify(basalt_raft::tls::client_config(&identity)?);
@@ -113,7 +114,8 @@ pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
 }
 
 async fn stored_state(config: &Config) -> StateView {
-    let (supervisor, registry) = (Supervisor::new(Shutdown::new()), prometheus::Registry::new());
+    let supervisor = Supervisor::new(Shutdown::new());
+    let registry = prometheus::Registry::new();
     match RaftCluster::open(raft_options(config), &supervisor, &registry).await {
         Ok(raft) => {
             let state = raft.view();

@@ -18,7 +18,8 @@ fn names_are_what_they_were() {
     SchedulerMetrics::register(&registry).unwrap();
     NetworkMetrics::register(&registry).unwrap();
     FailoverMetrics::register(&registry).unwrap();
-    let (pools, pool) = (PoolMetrics::register(&registry).unwrap(), PoolName::new("default").unwrap());
+    let pools = PoolMetrics::register(&registry).unwrap();
+    let pool = PoolName::new("default").unwrap();
     pools.set_space(&pool, (1, 2), 0);
     pools.set_health(&pool, true, 0);
     let backups = BackupMetrics::register(&registry).unwrap();

@@ -41,7 +41,8 @@ struct Bed {
 impl Bed {
     /// Starts a member that serves `router`, and a client with the member's identity.
     async fn new(router: Router) -> Self {
-        let (cluster_id, name) = (uuid::Uuid::from_u128(7), MemberName::new("node1").unwrap());
+        let cluster_id = uuid::Uuid::from_u128(7);
+        let name = MemberName::new("node1").unwrap();
         let secrets = pki::make_secrets(cluster_id, &["node1".into()]).unwrap();
         let request = pki::node_request(&name).unwrap();
         let certificate = pki::sign_node(&secrets, &request.csr, PEER, &name).unwrap();
@@ -131,8 +132,10 @@ impl Library for Empty {
 
 #[tokio::test]
 async fn volumes_come_on_connections_that_are_upgraded() {
-    let (dir, shutdown) = (tempfile::tempdir().unwrap(), Shutdown::new());
-    let (scratch, supervisor) = (Scratch::new(dir.path().join("notes")), Supervisor::new(shutdown.clone()));
+    let dir = tempfile::tempdir().unwrap();
+    let shutdown = Shutdown::new();
+    let scratch = Scratch::new(dir.path().join("notes"));
+    let supervisor = Supervisor::new(shutdown.clone());
     let sessions = Sessions::new(Arc::new(Empty), scratch.clone(), supervisor.clone());
     let bed = Bed::new(streams::routes(sessions, supervisor)).await;
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));

@@ -104,12 +104,15 @@ impl Server {
         let port = listener.local_addr().unwrap().port();
         let answers: Arc<Mutex<BTreeMap<String, Answer>>> = Arc::default();
         let asked = Arc::new(AtomicUsize::new(0));
-        let (table, count) = (answers.clone(), asked.clone());
+        let table = answers.clone();
+        let count = asked.clone();
         let task = basalt_runtime::spawn("test server", async move {
             let mut connections = Vec::new();
             loop {
                 let (tcp, _) = listener.accept().await.unwrap();
-                let (acceptor, table, count) = (acceptor.clone(), table.clone(), count.clone());
+                let acceptor = acceptor.clone();
+                let table = table.clone();
+                let count = count.clone();
                 connections.push(basalt_runtime::spawn("test connection", async move {
                     let Ok(mut stream) = acceptor.accept(tcp).await else { return };
                     let mut head = Vec::new();
@@ -290,7 +293,8 @@ async fn simplestreams_whole_and_verified() {
 /// A proxy that connects everybody to `port`. Returns its own port, and the requests that it gets.
 async fn proxy(port: u16) -> (u16, Arc<Mutex<Vec<String>>>, basalt_runtime::Task<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (own, requests) = (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(Vec::new())));
+    let own = listener.local_addr().unwrap().port();
+    let requests = Arc::new(Mutex::new(Vec::new()));
     let heads = requests.clone();
     let task = basalt_runtime::spawn("test proxy", async move {
         let mut connections = Vec::new();
@@ -525,7 +529,8 @@ async fn another_server_pinned_by_its_certificate() {
 
 #[tokio::test]
 async fn a_tenant_downloads_from_a_private_server_only_if_it_is_listed() {
-    let (server, other) = (Server::start().await, Server::start().await);
+    let server = Server::start().await;
+    let other = Server::start().await;
     let host = Host::new(&server);
     server.streams("one", 0);
     server.put("/away", Answer::Redirect(format!("{}/image", other.url())));

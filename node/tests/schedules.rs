@@ -31,7 +31,8 @@ use tokio::sync::watch;
 fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalCluster>, CustomVolume) {
     let cluster = LocalCluster::begun(testing::init());
     let project = Project { config: testing::map(project), ..testing::project("lab") };
-    let (name, config) = (ProjectName::new("lab").unwrap(), testing::map(volume));
+    let name = ProjectName::new("lab").unwrap();
+    let config = testing::map(volume);
     let volume = CustomVolume { project: name, config, ..testing::volume("default", "data") };
     for command in [
         Command::Pool(PoolCommand::Add(testing::pool("default"))),
@@ -65,7 +66,8 @@ async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<Fin
 
 #[tokio::test]
 async fn a_schedule_that_cannot_run_raises_a_warning() {
-    let (restricted, daily) = (("restricted", "true"), ("snapshots.schedule", "@daily"));
+    let restricted = ("restricted", "true");
+    let daily = ("snapshots.schedule", "@daily");
     for (project, volume, why) in [
         (&[restricted][..], &[daily][..], "set restricted.snapshots=allow"),
         (&[restricted, ("restricted.backups", "block")], &[("backups.target", "nas")], "restricted.backups=block"),
@@ -91,8 +93,12 @@ async fn the_schedule_of_an_instance_is_reported_too() {
             testing::map(&[("snapshots.schedule", "@daily"), ("snapshots.schedule.stopped", "true")]);
         instance.spec.devices = testing::root_disk("default");
         instance.spec.profiles.clear();
-        let (id, node, epoch) = (instance.id, NodeId(1), Epoch(1));
-        let (generation, phase, at) = (Generation(1), Phase::Stopped, Timestamp(1));
+        let id = instance.id;
+        let node = NodeId(1);
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Stopped;
+        let at = Timestamp(1);
         let report = instance::Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
         for command in [
             Command::Instance(InstanceCommand::Create(Box::new(instance))),

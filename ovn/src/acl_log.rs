@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn packets_are_read() {
         let ping = packet(&line("basalt_acl1-egress-0", ICMP), "basalt_acl1-").unwrap();
-        let (time, verdict) = ("2026-01-02T03:04:05.678Z".to_owned(), "drop".to_owned());
+        let time = "2026-01-02T03:04:05.678Z".to_owned();
+        let verdict = "drop".to_owned();
         let wanted = Packet {
             time: time.clone(),
             protocol: "icmp".into(),

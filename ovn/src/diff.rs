@@ -129,9 +129,9 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, held: ActualRow<'_>, names: &Names<'a>
     for column in id.table.columns() {
         match column.kind {
             Kind::Refs(table, ref_type) => {
-                let refs = column::references(row, *column, (table, ref_type), held, names);
+                let refs = column::references(row, *column, table, ref_type, held, names);
                 with.extend(refs.units);
-                with.extend(refs.surplus.iter().filter_map(|uuid| kept(names.wanted, names.actual, (table, *uuid))));
+                with.extend(refs.surplus.iter().filter_map(|uuid| kept(names.wanted, names.actual, table, *uuid)));
                 let gone = refs.surplus.iter().filter_map(|uuid| surplus(names, table, *uuid));
                 changes.extend(gone);
                 if !refs.mutations.is_empty() {
@@ -181,7 +181,7 @@ fn remove<'a>(
     for column in table.columns() {
         let Kind::Refs(to, _) = column.kind else { continue };
         let there = held.column(column.name).into_iter().flat_map(value::Datum::uuids);
-        with.extend(there.filter_map(|uuid| kept(wanted, actual, (to, uuid))));
+        with.extend(there.filter_map(|uuid| kept(wanted, actual, to, uuid)));
     }
     let mut operations = Vec::new();
     // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
@@ -203,7 +203,7 @@ fn remove<'a>(
 
 /// The unit of a row that loses a reference but is still wanted, because another row will refer to it. Both changes
 /// must be in one transaction, or the database would delete the row in between.
-fn kept<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, (table, uuid): (Table, Uuid)) -> Option<&'a str> {
+fn kept<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, table: Table, uuid: Uuid) -> Option<&'a str> {
     let key = actual.key(table, uuid).filter(|key| wanted.contains(&(table, *key)))?;
     Some(crate::nb::rows::unit(key))
 }

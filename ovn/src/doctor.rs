@@ -68,7 +68,8 @@ impl Component {
 impl Finding {
     /// A finding about something that does not work.
     pub fn error(component: Component, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let (what, remedy) = (what.into(), remedy.into());
+        let what = what.into();
+        let remedy = remedy.into();
         Finding { severity: Severity::Error, component, host: String::new(), what, remedy }
     }
 

@@ -75,7 +75,8 @@ impl Monitor {
             loop {
                 self.seen.borrow_and_update();
                 if let Some(refusal) = self.feed.refusal() {
-                    let (database, refusal) = (self.session.database().to_owned(), Box::new(refusal));
+                    let database = self.session.database().to_owned();
+                    let refusal = Box::new(refusal);
                     return Err(Error::Refused { database, refusal });
                 }
                 if let Some(found) = self.feed.tables().as_ref().and_then(&mut look) {

@@ -115,7 +115,7 @@ impl Reconciler {
             self.clean = Some(Clean { version, epoch, term, desired: Arc::clone(&desired) });
         }
         for transaction in plan {
-            self.execute(northbound, &snapshot, (transaction, term, &desired), &mut pass).await?;
+            self.execute(northbound, &snapshot, transaction, term, &desired, &mut pass).await?;
         }
         if pass.refused.is_empty() {
             self.written = Some(desired);
@@ -140,7 +140,9 @@ impl Reconciler {
         &self,
         northbound: &dyn Northbound,
         snapshot: &Snapshot,
-        (transaction, term, desired): (Transaction, u64, &Rows),
+        transaction: Transaction,
+        term: u64,
+        desired: &Rows,
         pass: &mut Pass,
     ) -> Result<(), PassError> {
         let Transaction { units, operations, changes } = transaction;
@@ -187,7 +189,8 @@ async fn plan_changes(
     desired: &Arc<Rows>,
     clean: Option<Clean>,
 ) -> Result<Vec<Transaction>, PassError> {
-    let (snapshot, desired) = (snapshot.clone(), Arc::clone(desired));
+    let snapshot = snapshot.clone();
+    let desired = Arc::clone(desired);
     let work = basalt_runtime::spawn_blocking("northbound plan", move || {
         if clean.is_some_and(|clean| clean.desired == desired) {
             return Vec::new();

@@ -105,7 +105,9 @@ impl Decoder {
     /// Continues to the end of the object, or of the buffer.
     fn scan(&mut self) {
         // Local variables, because this loop runs for each byte received.
-        let (mut depth, mut string, mut at) = (self.depth, self.string, self.at);
+        let mut depth = self.depth;
+        let mut string = self.string;
+        let mut at = self.at;
         for byte in &self.buffer[at..] {
             at += 1;
             match (string, byte) {

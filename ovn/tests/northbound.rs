@@ -73,7 +73,8 @@ async fn changes_to_our_rows_are_undone_and_foreign_rows_are_kept() {
     central.nb(&["ls-add", "theirs", "--", "lsp-add", "theirs", "their-port", "--", "lr-add", "their-router"]);
     let live = connect(&central);
     there(&live).await;
-    let (mut reconciler, desired) = (Reconciler::new(OURS), example());
+    let mut reconciler = Reconciler::new(OURS);
+    let desired = example();
     assert_eq!(settle(&mut reconciler, &live, &desired).await.transactions, 1);
     let made = facts_of(&live, OURS);
 
@@ -138,7 +139,8 @@ async fn a_foreign_row_in_our_router_stays_as_long_as_the_router() {
     let central = Central::start();
     let live = connect(&central);
     there(&live).await;
-    let (mut reconciler, desired) = (Reconciler::new(OURS), example());
+    let mut reconciler = Reconciler::new(OURS);
+    let desired = example();
     settle(&mut reconciler, &live, &desired).await;
     edit(&central, &live, &["lr-nat-add", "basalt-net7-lr", "dnat_and_snat", "192.0.2.77", "10.7.0.77"]).await;
     edit(&central, &live, &["lr-route-del", "basalt-net7-lr", "0.0.0.0/0"]).await;
@@ -155,10 +157,12 @@ async fn late_transactions_of_an_old_leader_are_refused() {
         return;
     }
     let central = Central::start();
-    let (first, second) = (connect(&central), connect(&central));
+    let first = connect(&central);
+    let second = connect(&central);
     there(&first).await;
     there(&second).await;
-    let (mut old, mut new) = (Reconciler::new(OURS), Reconciler::new(OURS));
+    let mut old = Reconciler::new(OURS);
+    let mut new = Reconciler::new(OURS);
     old.pass(&first, example(), 3).await.unwrap();
     // A transaction that the old leader has already planned.
     let row = Row::from([("name".into(), "late".into())]);
@@ -184,9 +188,11 @@ async fn the_fake_behaves_like_the_real_database() {
         return;
     }
     let central = Central::start();
-    let (live, fake) = (connect(&central), FakeNorthbound::new());
+    let live = connect(&central);
+    let fake = FakeNorthbound::new();
     there(&live).await;
-    let (mut real, mut faked) = (Reconciler::new(OURS), Reconciler::new(OURS));
+    let mut real = Reconciler::new(OURS);
+    let mut faked = Reconciler::new(OURS);
     let mut runner = TestRunner::deterministic();
     for _ in 0..40 {
         let facts = world::facts().new_tree(&mut runner).unwrap().current();

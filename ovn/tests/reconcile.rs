@@ -195,7 +195,8 @@ fn columns_match_the_schema() {
         for column in table.columns() {
             let kind = &found["columns"][column.name]["type"];
             let single = kind["max"].is_null();
-            let (to, hold) = (&kind["key"]["refTable"], kind["key"]["refType"].as_str().unwrap_or("strong"));
+            let to = &kind["key"]["refTable"];
+            let hold = kind["key"]["refType"].as_str().unwrap_or("strong");
             let good = match column.kind {
                 Kind::Text => *kind == "string" || kind["key"]["type"] == "string" && kind["min"].is_null(),
                 Kind::Integer => kind["key"]["type"] == "integer" && kind["min"].is_null(),

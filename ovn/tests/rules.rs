@@ -132,7 +132,7 @@ fn facts() -> Facts {
 }
 
 /// A packet from an interface (network, number) to a hardware address: the datapath and flow for ovn-trace.
-fn packet((net, n): (u8, u8), to: &str, v4: bool, rest: &str) -> (String, String) {
+fn packet(net: u8, n: u8, to: &str, v4: bool, rest: &str) -> (String, String) {
     let addresses = match (v4, net) {
         (true, _) => format!("ip4.src == 10.{net}.0.{n}"),
         (false, _) => format!("ip6.src == fd42:{net}::{n}"),
@@ -160,111 +160,109 @@ async fn packets_follow_access_lists_and_forwards() {
     let pass = reconciler.pass(&northbound, desired.clone(), 1).await.unwrap();
     assert_eq!(pass.refused, []);
     central.nb(&["--wait=sb", "sync"]);
-    let (a, b, c, d) = ("00:16:3e:00:07:02", "00:16:3e:00:07:03", "00:16:3e:00:07:04", "02:00:00:00:00:08");
+    let a = "00:16:3e:00:07:02";
+    let b = "00:16:3e:00:07:03";
+    let c = "00:16:3e:00:07:04";
+    let d = "02:00:00:00:00:08";
     let router = "02:00:00:00:00:07";
     let to = |n: u8| format!("output(\"basalt-net7-instance-{n}-eth0\")");
     let red = "output(\"basalt-net8-instance-2-eth0\")".to_owned();
     let cases = [
-        ("allow a subnet", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 80"), to(2), true),
-        ("allow a range, IPv6", packet((7, 4), a, false, "ip6.dst == fd42:7::2 && tcp.dst == 8000"), to(2), true),
+        ("allow a subnet", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 80"), to(2), true),
+        ("allow a range, IPv6", packet(7, 4, a, false, "ip6.dst == fd42:7::2 && tcp.dst == 8000"), to(2), true),
         (
             "drop has precedence over allow",
-            packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 8005"),
+            packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 8005"),
             to(2),
             false,
         ),
         (
             "default without a matching rule",
-            packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 22"),
+            packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 22"),
             to(2),
             false,
         ),
         (
             "the receiver's lists apply to a sender that may send anything",
-            packet((7, 3), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 22"),
+            packet(7, 3, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 22"),
             to(2),
             false,
         ),
         (
             "@external does not match internal sources",
-            packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && udp.dst == 53"),
+            packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && udp.dst == 53"),
             to(2),
             false,
         ),
         (
             "stateless, from behind the router",
-            packet((8, 2), d, true, "ip4.dst == 10.7.0.2 && udp.dst == 53"),
+            packet(8, 2, d, true, "ip4.dst == 10.7.0.2 && udp.dst == 53"),
             to(2),
             true,
         ),
-        ("source with the list", packet((7, 3), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 5432"), to(2), true),
-        ("source without the list", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 5432"), to(2), false),
-        ("source is the peer", packet((8, 2), d, true, "ip4.dst == 10.7.0.2 && tcp.dst == 82"), to(2), true),
-        ("source is not the peer", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 82"), to(2), false),
-        (
-            "ICMP type",
-            packet((7, 3), a, true, "ip4.dst == 10.7.0.2 && icmp4.type == 8 && icmp4.code == 0"),
-            to(2),
-            true,
-        ),
+        ("source with the list", packet(7, 3, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 5432"), to(2), true),
+        ("source without the list", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 5432"), to(2), false),
+        ("source is the peer", packet(8, 2, d, true, "ip4.dst == 10.7.0.2 && tcp.dst == 82"), to(2), true),
+        ("source is not the peer", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 82"), to(2), false),
+        ("ICMP type", packet(7, 3, a, true, "ip4.dst == 10.7.0.2 && icmp4.type == 8 && icmp4.code == 0"), to(2), true),
         (
             "reject has precedence over allow",
-            packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && icmp4.type == 8 && icmp4.code == 0"),
+            packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && icmp4.type == 8 && icmp4.code == 0"),
             to(2),
             false,
         ),
-        ("default drop", packet((7, 4), b, true, "ip4.dst == 10.7.0.3 && tcp.dst == 80"), to(3), false),
-        ("default allow", packet((7, 3), c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 80"), to(4), true),
-        ("no lists", packet((8, 2), d, true, "ip4.dst == 10.7.0.4 && tcp.dst == 9"), to(4), true),
-        ("egress, allowed", packet((7, 2), c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 443"), to(4), true),
-        ("egress, default", packet((7, 2), c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 80"), to(4), false),
+        ("default drop", packet(7, 4, b, true, "ip4.dst == 10.7.0.3 && tcp.dst == 80"), to(3), false),
+        ("default allow", packet(7, 3, c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 80"), to(4), true),
+        ("no lists", packet(8, 2, d, true, "ip4.dst == 10.7.0.4 && tcp.dst == 9"), to(4), true),
+        ("egress, allowed", packet(7, 2, c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 443"), to(4), true),
+        ("egress, default", packet(7, 2, c, true, "ip4.dst == 10.7.0.4 && tcp.dst == 80"), to(4), false),
         (
             "egress, to an external address",
-            packet((7, 2), router, true, "ip4.dst == 10.8.0.2 && udp.src == 1500 && udp.dst == 9"),
+            packet(7, 2, router, true, "ip4.dst == 10.8.0.2 && udp.src == 1500 && udp.dst == 9"),
             red.clone(),
             true,
         ),
         (
             "egress, @external does not match internal addresses",
-            packet((7, 2), c, true, "ip4.dst == 10.7.0.4 && udp.src == 1500 && udp.dst == 9"),
+            packet(7, 2, c, true, "ip4.dst == 10.7.0.4 && udp.src == 1500 && udp.dst == 9"),
             to(4),
             false,
         ),
         (
             "egress, @external does not match internal addresses, IPv6",
-            packet((7, 2), c, false, "ip6.dst == fd42:7::4 && udp.src == 1500 && udp.dst == 9"),
+            packet(7, 2, c, false, "ip6.dst == fd42:7::4 && udp.src == 1500 && udp.dst == 9"),
             to(4),
             false,
         ),
         (
             "egress, to an internal address, IPv6",
-            packet((7, 2), c, false, "ip6.dst == fd42:7::4 && tcp.dst == 443"),
+            packet(7, 2, c, false, "ip6.dst == fd42:7::4 && tcp.dst == 443"),
             to(4),
             true,
         ),
         (
             "egress, from another source port",
-            packet((7, 2), router, true, "ip4.dst == 10.8.0.2 && udp.src == 999 && udp.dst == 9"),
+            packet(7, 2, router, true, "ip4.dst == 10.8.0.2 && udp.src == 999 && udp.dst == 9"),
             red,
             false,
         ),
         (
             "forwarded port, from inside",
-            packet((7, 3), router, true, "ip4.dst == 192.0.2.21 && udp.dst == 53"),
+            packet(7, 3, router, true, "ip4.dst == 192.0.2.21 && udp.dst == 53"),
             to(4),
             true,
         ),
         (
             "default target of a forward",
-            packet((7, 3), router, true, "ip4.dst == 192.0.2.21 && tcp.dst == 2222"),
+            packet(7, 3, router, true, "ip4.dst == 192.0.2.21 && tcp.dst == 2222"),
             to(4),
             true,
         ),
-        ("in the address set", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 90"), to(2), true),
-        ("in the address set, IPv6", packet((7, 4), a, false, "ip6.dst == fd42:7::2 && tcp.dst == 90"), to(2), true),
-        ("not in the address set", packet((7, 3), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 90"), to(2), false),
-        ("an empty address set", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 91"), to(2), false),
-        ("spoofed source", packet((7, 4), a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 80").spoofed(), to(2), false),
+        ("in the address set", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 90"), to(2), true),
+        ("in the address set, IPv6", packet(7, 4, a, false, "ip6.dst == fd42:7::2 && tcp.dst == 90"), to(2), true),
+        ("not in the address set", packet(7, 3, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 90"), to(2), false),
+        ("an empty address set", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 91"), to(2), false),
+        ("spoofed source", packet(7, 4, a, true, "ip4.dst == 10.7.0.2 && tcp.dst == 80").spoofed(), to(2), false),
     ];
     let mut wrong = Vec::new();
     for (what, (datapath, flow), output, passes) in cases {

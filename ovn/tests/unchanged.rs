@@ -76,7 +76,9 @@ fn example() -> Arc<Rows> {
 
 #[tokio::test]
 async fn nothing_is_compared_while_nothing_has_changed() {
-    let (db, mut reconciler, desired) = (CountingNorthbound::default(), Reconciler::new(OURS), example());
+    let db = CountingNorthbound::default();
+    let mut reconciler = Reconciler::new(OURS);
+    let desired = example();
     assert_eq!(db.pass(&mut reconciler, &desired).await.0, 1);
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 1), "the written rows are read back");
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 0));
@@ -90,7 +92,9 @@ async fn nothing_is_compared_while_nothing_has_changed() {
 
 #[tokio::test]
 async fn external_changes_are_repaired_after_idle_passes() {
-    let (db, mut reconciler, desired) = (CountingNorthbound::default(), Reconciler::new(OURS), example());
+    let db = CountingNorthbound::default();
+    let mut reconciler = Reconciler::new(OURS);
+    let desired = example();
     for _ in 0..3 {
         db.pass(&mut reconciler, &desired).await;
     }
@@ -107,7 +111,9 @@ async fn external_changes_are_repaired_after_idle_passes() {
 
 #[tokio::test]
 async fn another_leader_is_noticed_without_network_changes() {
-    let (db, mut reconciler, desired) = (CountingNorthbound::default(), Reconciler::new(OURS), example());
+    let db = CountingNorthbound::default();
+    let mut reconciler = Reconciler::new(OURS);
+    let desired = example();
     for _ in 0..3 {
         db.pass(&mut reconciler, &desired).await;
     }

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn the_old_group_cannot_lead_with_a_new_term() {
-        let (term, index) = (leap(3), leap(480));
+        let term = leap(3);
+        let index = leap(480);
         let leads = |prev_log_id, leader_commit, applied| {
             let vote = Vote::new_committed(term + 1, 2);
             let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };

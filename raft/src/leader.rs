@@ -37,7 +37,8 @@ impl LeaderTasks {
         let mut leadership = self.core.published.leadership.subscribe();
         let mut settings = self.core.published.state.settings.subscribe();
         let mut shutdowns = self.core.shutdowns.subscribe();
-        let (mut transferred, mut preconnected) = (None, None::<Instant>);
+        let mut transferred = None;
+        let mut preconnected = None::<Instant>;
         loop {
             if preconnected.is_none_or(|at| at.elapsed() > PRECONNECT_INTERVAL) {
                 preconnected = Some(Instant::now());

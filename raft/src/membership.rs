@@ -34,7 +34,7 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let mut departed = core.shutdowns.current();
     let silence_limit = SILENCE_LIMIT.max(core.election_max);
     departed.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= silence_limit));
-    let Some(change) = after_shutdowns(view, &group, (me, &departed), |id| core.caught_up(id)) else { return };
+    let Some(change) = after_shutdowns(view, &group, me, &departed, |id| core.caught_up(id)) else { return };
     if let Change::SetVoters(voters) = &change
         && !core.quorum_answers(voters).await
     {
@@ -54,7 +54,8 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
 fn after_shutdowns(
     state: &ClusterState,
     group: &Group,
-    (me, departed): (u64, &BTreeSet<u64>),
+    me: u64,
+    departed: &BTreeSet<u64>,
     caught_up: impl Fn(u64) -> bool,
 ) -> Option<Change> {
     if departed.is_empty() {
@@ -124,7 +125,8 @@ fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
         [_, next] => Some(next.clone()),
         _ => None,
     };
-    let (voters, learners) = (membership.voter_ids().collect(), membership.non_write_voter_ids().collect());
+    let voters = membership.voter_ids().collect();
+    let learners = membership.non_write_voter_ids().collect();
     Some(Group { voters, learners, joint_target, removing: removing.current(), lagging: core.lagging.current() })
 }
 

@@ -57,6 +57,6 @@ impl Replica {
 
     fn begin(&mut self, options: &Options) -> Result<(), Error> {
         self.state.next_node += UNKNOWN_MEMBERS;
-        restart::alone(&options.raft_dir, self.identity.node_id, (self.term, self.index), &self.state)
+        restart::alone(&options.raft_dir, self.identity.node_id, self.term, self.index, &self.state)
     }
 }

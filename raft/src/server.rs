@@ -204,7 +204,8 @@ impl Raft for Service {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowReply, Status>> + Send>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
-        let (certificate, asked) = (certificate(&request).cloned(), request.into_inner());
+        let certificate = certificate(&request).cloned();
+        let asked = request.into_inner();
         let core = self.admit(certificate.as_ref(), asked.from, asked.sender_level)?;
         let service = Service(Arc::clone(&self.0));
         if !self.0.current().members.contains_key(&NodeId(asked.from)) {

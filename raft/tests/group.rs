@@ -186,7 +186,8 @@ async fn two_of_three_voters_can_shut_down_if_a_learner_stands_by() {
 async fn a_removed_leader_transfers_leadership_and_leaves() {
     logging();
     let nodes = group(3).await;
-    let (old, id) = (leader(&nodes).await, nodes[leader(&nodes).await].id());
+    let old = leader(&nodes).await;
+    let id = nodes[leader(&nodes).await].id();
     let other = &nodes[(old + 1) % 3];
     remove(&other.cluster, id).await;
     until("the others continue without it", || {

@@ -43,7 +43,8 @@ impl Process {
     async fn restart(mut self) -> Process {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
-        let (dir, address) = (Arc::clone(&self.dir), self.address);
+        let dir = Arc::clone(&self.dir);
+        let address = self.address;
         drop(self);
         Process::start(dir, address).await
     }
@@ -85,7 +86,8 @@ impl Drop for Process {
 fn member() {
     let Some(dir) = std::env::var_os("BASALT_TEST_DIR") else { return };
     let variable = |name: &str| std::env::var(name).unwrap().parse::<SocketAddr>().unwrap();
-    let (address, control) = (variable("BASALT_TEST_ADDRESS"), variable("BASALT_TEST_CONTROL"));
+    let address = variable("BASALT_TEST_ADDRESS");
+    let control = variable("BASALT_TEST_CONTROL");
     logging();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async move {

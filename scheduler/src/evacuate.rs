@@ -149,7 +149,8 @@ impl Planner<'_> {
             Stage::Returning if !self.view.online(moving.from) => absence(self.view, moving.from),
             Stage::Leaving { .. } | Stage::Returning | Stage::Arrived | Stage::Idle => return None,
         };
-        let (id, target_epoch) = (instance.id, moving.target_epoch);
+        let id = instance.id;
+        let target_epoch = moving.target_epoch;
         Some(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason }))
     }
 
@@ -169,7 +170,8 @@ impl Planner<'_> {
     /// Returns where an instance of `from` was to go when the evacuation began, if that is still possible. Otherwise, the
     /// leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
-        let (chosen, request) = (self.destinations.of(from, instance.id)?, elsewhere(self.view, instance).ok()?);
+        let chosen = self.destinations.of(from, instance.id)?;
+        let request = elsewhere(self.view, instance).ok()?;
         fits(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)
     }
 
@@ -201,7 +203,9 @@ impl Planner<'_> {
         match down {
             Down::Yes | Down::NotYet => None,
             Down::Ask(stop) => {
-                let (id, intent, at) = (instance.id, Intent::Stopped, self.now);
+                let id = instance.id;
+                let intent = Intent::Stopped;
+                let at = self.now;
                 Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }))
             }
             Down::Never(why) => Some(self.rest(instance, evacuation, Some(why))),
@@ -243,7 +247,9 @@ impl Planner<'_> {
             name: instance.name.clone(),
             spec: instance.spec.clone(),
         };
-        let (id, plan, expect) = (instance.id, Box::new(plan), Some(instance.generation));
+        let id = instance.id;
+        let plan = Box::new(plan);
+        let expect = Some(instance.generation);
         Command::Instance(if runs_on(self.view, instance) {
             InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: true }
         } else {

@@ -58,7 +58,9 @@ mod tests {
 
     #[test]
     fn every_shortage_can_be_shown_without_its_figures() {
-        let (free, total, needed) = (1, 2, 3);
+        let free = 1;
+        let total = 2;
+        let needed = 3;
         let reasons = [
             Reason::Memory { free, total, needed },
             Reason::HugePages { free, total, needed },

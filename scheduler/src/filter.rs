@@ -297,7 +297,8 @@ fn cpu(member: &Member, request: &Request) -> Result<(), Reason> {
 /// Huge pages cannot be overcommitted. A member that does not announce them says at the start whether it has enough.
 fn huge_pages(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
     let Some(offer) = seat.member.announced.offer.filter(|_| request.huge_pages) else { return Ok(()) };
-    let (total, needed) = (offer.huge_pages, seat.memory_of(request.memory));
+    let total = offer.huge_pages;
+    let needed = seat.memory_of(request.memory);
     let free = total.saturating_sub(seat.huge_pages);
     if needed > free { Err(Reason::HugePages { free, total, needed }) } else { Ok(()) }
 }

@@ -15,7 +15,8 @@ pub(crate) fn book(
     requests: &[Request],
     rank: impl Fn(NodeId) -> Option<u64>,
 ) -> Result<NodeId, Vec<String>> {
-    let (mut able, mut reasons) = (Vec::new(), Vec::new());
+    let mut able = Vec::new();
+    let mut reasons = Vec::new();
     for (at, seat) in board.seats.iter().enumerate() {
         let Some((rank, first)) = rank(seat.member.id).zip(requests.first()) else { continue };
         let mut trial = board.clone();

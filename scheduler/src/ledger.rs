@@ -30,7 +30,7 @@ impl Ledger {
         let profiles = Profiles::of(view);
         for (state, sign) in [(&seen, -1), (view, 1)] {
             for instance in changed.iter().filter_map(|id| state.instances.get(id)) {
-                self.sums.count((view, &profiles), instance, sign, true);
+                self.sums.count(view, &profiles, instance, sign, true);
             }
         }
         &self.sums
@@ -70,9 +70,10 @@ impl Promised {
 impl Sums {
     /// Counts all instances, but of their families only those that are `wanted`.
     pub(crate) fn of(view: &ClusterState, wanted: impl Fn(&ProjectName, &str) -> bool) -> Self {
-        let (mut sums, profiles) = (Sums::default(), Profiles::of(view));
+        let mut sums = Sums::default();
+        let profiles = Profiles::of(view);
         for instance in view.instances.values() {
-            sums.count((view, &profiles), instance, 1, wanted(&instance.project, stem(&instance.name)));
+            sums.count(view, &profiles, instance, 1, wanted(&instance.project, stem(&instance.name)));
         }
         sums
     }
@@ -82,7 +83,7 @@ impl Sums {
     }
 
     /// Adds an instance, or with a `sign` of -1 takes it away.
-    fn count(&mut self, (view, profiles): (&ClusterState, &Profiles<'_>), instance: &Instance, sign: i128, kin: bool) {
+    fn count(&mut self, view: &ClusterState, profiles: &Profiles<'_>, instance: &Instance, sign: i128, kin: bool) {
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
         let to = instance.placement.moving().and_then(|m| m.to);

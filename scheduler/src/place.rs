@@ -98,7 +98,9 @@ struct Ranking {
 impl Ranking {
     /// Checks each seat once: in a large cluster, that is most of the time of a placement.
     fn of(board: &Board<'_>, request: &Request) -> Result<Self, Unplaceable> {
-        let (mut first, mut next, mut refusals) = (None::<(Score, usize)>, None::<Score>, Vec::new());
+        let mut first = None::<(Score, usize)>;
+        let mut next = None::<Score>;
+        let mut refusals = Vec::new();
         for (at, seat) in board.seats.iter().enumerate() {
             if let Err(reason) = filter::check(board.view, seat, request) {
                 refusals.push((seat.member.name.clone(), reason));

@@ -54,7 +54,7 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
         let (owner, _) = instance.placement.owner()?;
         let request = Request { not: Some(owner), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
         let request = request.live(view, instance, false);
-        let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
+        let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
         let can_leave = view.cannot_move(instance, &carried, None).is_none();
         can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&carried) })
     };
@@ -85,7 +85,7 @@ fn is_free(view: &ClusterState, instance: &Instance) -> bool {
         && instance.placement.moving().is_none()
         && instance.pending.evacuation.is_none()
         && view.bound_device(&instance.project, &instance.spec).is_none()
-        && view.volume_that_stops(instance, (&instance.project, &instance.spec)).is_none()
+        && view.volume_that_stops(instance, &instance.project, &instance.spec).is_none()
         && !stays()
 }
 
@@ -176,7 +176,8 @@ impl Plan<'_> {
 
     /// Whether an instance can go from one seat to another, and is there no closer to others of its family.
     fn may_go(&self, request: &Request, from: usize, to: usize) -> bool {
-        let (old, new) = (self.board.seats[from].domain, self.board.seats[to].domain);
+        let old = self.board.seats[from].domain;
+        let new = self.board.seats[to].domain;
         let siblings = |domain: usize| self.board.domains[domain].siblings(request);
         // The old domain counts the instance itself.
         let is_apart = old == new || siblings(new) < siblings(old);

@@ -54,8 +54,10 @@ fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String
 
 fn date(layout: &str, at: Timestamp) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (month, weekday) = (time.month().to_string(), time.weekday().to_string());
-    let (hour, half) = ((time.hour() + 11) % 12 + 1, if time.hour() < 12 { "AM" } else { "PM" });
+    let month = time.month().to_string();
+    let weekday = time.weekday().to_string();
+    let hour = (time.hour() + 11) % 12 + 1;
+    let half = if time.hour() < 12 { "AM" } else { "PM" };
     let numbers = [u8::from(time.month()), time.day(), hour, time.minute(), time.second()];
     // The first that matches counts.
     let mut parts = vec![

@@ -86,7 +86,8 @@ mod tests {
     #[test]
     fn one_id_for_one_instance_and_minute() {
         let instance = InstanceId(uuid::Uuid::from_u128(1));
-        let (first, later) = (id(instance, Timestamp(60_000_000)), id(instance, Timestamp(120_000_000)));
+        let first = id(instance, Timestamp(60_000_000));
+        let later = id(instance, Timestamp(120_000_000));
         assert_eq!(first, id(instance, Timestamp(60_000_000)));
         assert!(first < later && first.0.get_version_num() == 7);
         assert_ne!(first, id(InstanceId(uuid::Uuid::from_u128(2)), Timestamp(60_000_000)));

@@ -74,7 +74,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
             request.volumes.clear();
         }
         let shared = groups.entry(group.first().id).or_default();
-        let plan = planner.plan((instance.id, owner), targets, &request.with_volumes(&group.volumes), shared);
+        let plan = planner.plan(instance.id, owner, targets, &request.with_volumes(&group.volumes), shared);
         if shared.is_empty() {
             shared.extend(&plan.nodes);
         }
@@ -94,7 +94,8 @@ impl Planner<'_> {
     /// Prefers the `shared` members, which keep copies of others in the group.
     fn plan(
         &mut self,
-        (id, owner): (InstanceId, NodeId),
+        id: InstanceId,
+        owner: NodeId,
         targets: usize,
         request: &Request,
         shared: &[NodeId],
@@ -172,7 +173,8 @@ mod tests {
 
     /// A member in each of these failure domains. The first one has an instance, and others keep copies of it.
     fn cluster(domains: &[&str], targets: &str, kept: &[u64]) -> ClusterState {
-        let (mut state, mut status) = (ClusterState::default(), BTreeMap::new());
+        let mut state = ClusterState::default();
+        let mut status = BTreeMap::new();
         for (id, domain) in (1..).map(NodeId).zip(domains) {
             let mut member = testing::member(id, &format!("node{id}"));
             member.failure_domain = (*domain).to_owned();
@@ -187,8 +189,13 @@ mod tests {
         instance.spec.devices = testing::root_disk("default");
         instance.spec.config = testing::map(&[("replication.targets", targets)]);
         instance.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
-        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
-        let (phase, made, request, reason) = (Phase::Stopped, true, 0, None);
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let at = Timestamp(1);
+        let phase = Phase::Stopped;
+        let made = true;
+        let request = 0;
+        let reason = None;
         instance.report = Some(Report { epoch, generation, phase, made, request, reason, at });
         if !kept.is_empty() {
             state.standbys.insert(instance.id, kept.iter().copied().map(NodeId).collect());

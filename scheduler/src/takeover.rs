@@ -174,7 +174,8 @@ mod tests {
     fn the_newest_copy_starts_where_there_is_space() {
         let (state, lost) = cluster(&[("a", "6GiB", "0"), ("b", "6GiB", "9"), ("c", "1GiB", "0"), ("d", "1GiB", "0")]);
         let [a, b, c, d] = [0, 1, 2, 3].map(|at: usize| lost[at].id);
-        let (two, three) = (NodeId(2), NodeId(3));
+        let two = NodeId(2);
+        let three = NodeId(3);
         let copies = BTreeMap::from([
             (a, vec![(two, 0), (three, 600)]),
             (b, vec![(two, 0), (three, 600)]),

@@ -91,7 +91,9 @@ fn nodes(decisions: &[Decision]) -> Vec<u64> {
 #[test]
 fn an_owner_is_known_in_advance_only_if_other_instances_do_not_matter() {
     let heard = Heard([1, 2].map(|node| (NodeId(node), Load::default())).into());
-    let (alone, pair, plain) = (cluster([member(1)]), cluster([member(1), member(2)]), instance(1, "a"));
+    let alone = cluster([member(1)]);
+    let pair = cluster([member(1), member(2)]);
+    let plain = instance(1, "a");
     assert_eq!(only_member(&alone, &heard, &plain), Some(NodeId(1)));
     assert_eq!(only_member(&alone, &Heard::default(), &plain), None);
     assert_eq!(only_member(&pair, &heard, &plain), None);
@@ -242,8 +244,10 @@ fn a_move_goes_to_a_member_that_has_a_copy_and_is_online() {
     let mut web = instance(1, "web");
     state.standbys.insert(web.id, [3, 4].map(NodeId).into());
     let Instance { target, project, name, spec, .. } = web.clone();
-    let (plan, from) = (MovePlan { target, project, name, spec }, NodeId(1));
-    let (epoch, target_epoch) = (Epoch(1), Epoch(2));
+    let plan = MovePlan { target, project, name, spec };
+    let from = NodeId(1);
+    let epoch = Epoch(1);
+    let target_epoch = Epoch(2);
     web.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live: None }));
     assert_eq!(next_owner(&state, &Heard::default(), &web), Some(Ok(NodeId(4))));
 }
@@ -384,8 +388,11 @@ fn vms_go_where_they_can_run_well() {
     // One that runs on must find the same there.
     state.members.insert(NodeId(3), qemu(3, "10.0.2", false));
     let Instance { target, project, name, spec, .. } = vm.clone();
-    let (plan, from, live) = (MovePlan { target, project, name, spec }, NodeId(3), Some(Live::begun(None, false)));
-    let (epoch, target_epoch) = (Epoch(1), Epoch(2));
+    let plan = MovePlan { target, project, name, spec };
+    let from = NodeId(3);
+    let live = Some(Live::begun(None, false));
+    let epoch = Epoch(1);
+    let target_epoch = Epoch(2);
     vm.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
     let refused = next_owner(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");

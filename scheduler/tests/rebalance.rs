@@ -62,10 +62,13 @@ impl World {
     fn add(&mut self, name: &str, node: u64, memory: u64, cpus: f64) -> InstanceId {
         let id = InstanceId(uuid::Uuid::from_u128(self.used.len() as u128 + 1));
         let mut instance = Instance { id, ..testing::instance(name) };
-        let (epoch, generation) = (Epoch(1), Generation(1));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
         instance.placement = Placement::On { node: NodeId(node), epoch };
         instance.run.intent = Intent::Running;
-        let (phase, request, at) = (Phase::Running, instance.run.request, Timestamp(1));
+        let phase = Phase::Running;
+        let request = instance.run.request;
+        let at = Timestamp(1);
         instance.report = Some(Report { epoch, generation, phase, made: true, request, reason: None, at });
         self.state.instance_names.insert((instance.project.clone(), instance.name.clone()), id);
         self.state.instances.insert(id, instance);

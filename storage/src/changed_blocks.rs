@@ -85,12 +85,14 @@ mod tests {
 
     #[test]
     fn only_untouched_pieces_of_the_base_are_unchanged() {
-        let (piece, mut touched) = (PIECE as u64, Touched::default());
+        let piece = PIECE as u64;
+        let mut touched = Touched::default();
         touched.freed.add(6 * piece + 1, u64::MAX);
         touched.freed.add(0, 1);
         touched.written.add(3 * piece - 1, 2);
         touched.written.add(7 * piece, piece);
-        let (base, changes) = (ChangedBlocks::new([1; 3], None), ChangedBlocks::new([2; 3], Some(([1; 3], touched))));
+        let base = ChangedBlocks::new([1; 3], None);
+        let changes = ChangedBlocks::new([2; 3], Some(([1; 3], touched)));
         let unchanged = |former, was_zeros| -> Vec<u64> {
             (0..9).filter(|number| changes.is_unchanged(number * piece, former, was_zeros)).collect()
         };

@@ -132,7 +132,8 @@ impl Tree {
 
     /// Creates a hard link to `existing`, which must be in the tree. Symbolic links are not followed.
     pub fn hard_link(&self, existing: impl AsRef<Path>, path: impl AsRef<Path>) -> io::Result<()> {
-        let (from, to) = (self.locate(existing.as_ref())?, self.locate(path.as_ref())?);
+        let from = self.locate(existing.as_ref())?;
+        let to = self.locate(path.as_ref())?;
         Ok(fs::linkat(&from.parent, from.name, &to.parent, to.name, AtFlags::empty())?)
     }
 
@@ -159,7 +160,8 @@ impl Tree {
 
     /// Moves an entry inside the tree; replaces an existing file.
     pub fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-        let (from, to) = (self.locate(from.as_ref())?, self.locate(to.as_ref())?);
+        let from = self.locate(from.as_ref())?;
+        let to = self.locate(to.as_ref())?;
         Ok(fs::renameat(&from.parent, from.name, &to.parent, to.name)?)
     }
 
@@ -276,7 +278,8 @@ impl Tree {
 }
 
 fn resolve_at(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-    let (mut parent, mut rest) = (Parent::Root(root), path.as_os_str().as_bytes());
+    let mut parent = Parent::Root(root);
+    let mut rest = path.as_os_str().as_bytes();
     while rest.len() > MAX_PIECE {
         let cut = rest[..MAX_PIECE].iter().rposition(|byte| *byte == b'/').ok_or(rustix::io::Errno::NAMETOOLONG)?;
         // Without `O_NOFOLLOW`, a link at the end of a piece is `ELOOP`, like one in its middle.

@@ -171,7 +171,8 @@ pub(crate) fn next_data(file: &File, at: u64, size: u64) -> io::Result<Option<(u
 /// Copies a part of a file to the same place in another one.
 pub(crate) fn copy_run(from: &File, to: &File, start: u64, end: u64) -> io::Result<()> {
     use rustix::io::Errno;
-    let (mut read_at, mut write_at) = (start, start);
+    let mut read_at = start;
+    let mut write_at = start;
     while read_at < end {
         let want = usize::try_from(end - read_at).unwrap_or(usize::MAX).min(1 << 30);
         match fs::copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), want) {

@@ -98,7 +98,9 @@ pub(crate) async fn open(
 /// Opens the pool in this directory; creates it if it does not exist.
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    let (pool, host, memory) = (name.clone(), host.clone(), Memory::new(host, name, base.place()));
+    let pool = name.clone();
+    let memory = Memory::new(host, name, base.place());
+    let host = host.clone();
     spawn_blocking("open pool", move || {
         prepare(&base, &stamp, &memory)?;
         let store = DirStore::open(pool, &base, host)?;
@@ -169,7 +171,9 @@ pub(crate) async fn take_from(host: &StorageHost, name: &PoolName, base: Base) -
 }
 
 fn take_directory(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
-    let (lock, base, place) = (base.lock(), &base.path, format!("pool {}", stamp.pool));
+    let lock = base.lock();
+    let base = &base.path;
+    let place = format!("pool {}", stamp.pool);
     let failed = |error: io::Error| Error::io(place.clone(), "take over", error);
     let found = match PoolStamp::read(base).map_err(failed)? {
         Some(found) if found == *stamp => return Ok(()),
@@ -187,7 +191,8 @@ fn take_directory(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
 
 fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
-    let (own, base) = (base.own, &base.path);
+    let own = base.own;
+    let base = &base.path;
     let found = PoolStamp::read(base).map_err(failed)?;
     if found.is_none() {
         memory.refuse_lost()?;

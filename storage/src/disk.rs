@@ -100,7 +100,8 @@ pub(crate) fn length(disk: &Path) -> io::Result<u64> {
 
 /// Copies what is not zero from a disk to an empty one of at least this size.
 pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
-    let (mut piece, mut at) = (vec![0; PIECE], 0);
+    let mut piece = vec![0; PIECE];
+    let mut at = 0;
     while let Some((start, end)) = next_data(from, at, size)? {
         at = start;
         while at < end {
@@ -277,7 +278,8 @@ mod tests {
     #[test]
     fn sizes() {
         let dir = tempfile::tempdir().unwrap();
-        let (directory, block) = (dir.path(), Content::Block);
+        let directory = dir.path();
+        let block = Content::Block;
         assert!(fit(directory, Content::Files, None, 0, "it").is_ok());
         assert!(fit(directory, block, None, 0, "it").is_err(), "there is no disk");
         create(directory, block).unwrap();
@@ -336,7 +338,8 @@ mod tests {
     #[test]
     fn an_iso_image_has_its_exact_size() {
         let dir = tempfile::tempdir().unwrap();
-        let (directory, iso) = (dir.path(), Content::Iso);
+        let directory = dir.path();
+        let iso = Content::Iso;
         create(directory, iso).unwrap();
         fit(directory, iso, Some(4_321), DEFAULT_SIZE, "it").unwrap();
         fit(directory, iso, None, DEFAULT_SIZE, "it").unwrap();

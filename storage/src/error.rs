@@ -122,7 +122,9 @@ impl Error {
 
     /// Classifies a system error: a full disk and a busy object have their own variants.
     pub fn io(place: impl Into<String>, step: impl Into<String>, source: impl Into<io::Error>) -> Self {
-        let (place, step, source) = (place.into(), step.into(), source.into());
+        let place = place.into();
+        let step = step.into();
+        let source = source.into();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Error::NoSpace { place, step, source: source.into() }
@@ -134,7 +136,8 @@ impl Error {
 
     /// Classifies the failure of a host command by its output.
     pub fn exec(place: impl Into<String>, step: impl Into<String>, source: ExecError) -> Self {
-        let (place, step) = (place.into(), step.into());
+        let place = place.into();
+        let step = step.into();
         let stderr = source.stderr().to_ascii_lowercase();
         let contains = |words: &[&str]| words.iter().any(|word| stderr.contains(word));
         if let ExecError::NotFound { program } = &source {

@@ -115,7 +115,8 @@ fn complete(state: &State, id: VolumeId) -> Result<&Volume, Error> {
 }
 
 fn fault(method: &'static str, kind: ErrorKind) -> Error {
-    let (what, why) = ("fake pool".to_owned(), format!("injected fault in {method}"));
+    let what = "fake pool".to_owned();
+    let why = format!("injected fault in {method}");
     match kind {
         ErrorKind::NotFound => Error::NotFound { what: why },
         ErrorKind::NoSpace => Error::NoSpace { place: what, step: why, source: "injected".into() },

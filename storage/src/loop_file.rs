@@ -40,7 +40,8 @@ pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, P
 
 /// Returns the pools whose files can still grow, if together they would use the reserve of their disk. Blocks.
 pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
-    let (mut pools, mut unwritten) = (Vec::new(), 0_u64);
+    let mut pools = Vec::new();
+    let mut unwritten = 0_u64;
     for (pool, path) in [found(state_dir, "img")?, found(state_dir, "btrfs")?].concat() {
         let file = std::fs::metadata(path)?;
         let holes = file.len().saturating_sub(file.blocks().saturating_mul(512));
@@ -122,7 +123,8 @@ mod tests {
     #[test]
     fn files_overcommit_their_disk_together() {
         let dir = tempfile::tempdir().unwrap();
-        let (disks, pools) = (dir.path().join("disks"), || overcommitted_pools(dir.path()).unwrap().len());
+        let disks = dir.path().join("disks");
+        let pools = || overcommitted_pools(dir.path()).unwrap().len();
         assert_eq!(pools(), 0);
         std::fs::create_dir(&disks).unwrap();
         let size = reserve::spare_blocking(&disks).unwrap() / 3 * 2;

@@ -106,9 +106,11 @@ mod tests {
     #[test]
     fn a_lost_pool_is_not_made_again() {
         let dir = tempfile::tempdir().unwrap();
-        let (before, after) = (dir.path().join("before"), dir.path().join("after"));
+        let before = dir.path().join("before");
+        let after = dir.path().join("after");
         std::fs::create_dir(&before).unwrap();
-        let (runner, member) = (Arc::new(ScriptedRunner::new()), MemberName::new("n1").unwrap());
+        let runner = Arc::new(ScriptedRunner::new());
+        let member = MemberName::new("n1").unwrap();
         let host = |state_dir: &Path| StorageHost {
             state_dir: state_dir.into(),
             runner: runner.clone(),

@@ -119,7 +119,8 @@ fn not_local(kind: PoolKind) -> Error {
 
 /// The pools in a state directory, whether the cluster knows them or not. Blocks.
 pub fn left_pools(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
-    let (zfs, btrfs) = (zpool::in_files(state_dir)?, btrfs::in_files(state_dir)?);
+    let zfs = zpool::in_files(state_dir)?;
+    let btrfs = btrfs::in_files(state_dir)?;
     let mut found = Vec::new();
     for (name, _) in dir::found(state_dir)? {
         // One on btrfs is in the same place as plain directories while it is mounted.

@@ -42,7 +42,9 @@ pub struct Store {
 impl Store {
     /// The pool that a driver without native streams serves.
     pub fn new(driver: Arc<impl Volumes + Snapshots + Images + Streams + 'static>) -> Self {
-        let (volumes, snapshots, images) = (driver.clone(), driver.clone(), driver.clone());
+        let volumes = driver.clone();
+        let snapshots = driver.clone();
+        let images = driver.clone();
         Store { volumes, snapshots, images, streams: driver, native: None }
     }
 

@@ -227,7 +227,8 @@ fn finish(volume: &Tree, tree: &Tree, change: Move, step: &mut dyn FnMut() -> io
 
 fn entry(node: &Node, change: Move) -> io::Result<()> {
     let found = node.attributes();
-    let (uid, gid) = (change.id(found.uid), change.id(found.gid));
+    let uid = change.id(found.uid);
+    let gid = change.id(found.gid);
     if found.kind != NodeKind::Symlink {
         for name in acl::NAMES {
             if let Some(value) = node.xattr(name)?

@@ -32,7 +32,8 @@ pub(crate) fn runs(mut at: u64, mut data: &[u8], grain: usize) -> impl Iterator<
         let (first, rest) = data.split_at(data.len().min(grain - (at % grain as u64) as usize));
         let zeros = is_zero(first);
         let more: usize = rest.chunks(grain).take_while(|part| is_zero(part) == zeros).map(<[u8]>::len).sum();
-        let (start, (run, rest)) = (at, data.split_at(first.len() + more));
+        let start = at;
+        let (run, rest) = data.split_at(first.len() + more);
         (at, data) = (at.saturating_add(run.len() as u64), rest);
         (!run.is_empty()).then_some((start, run, zeros))
     })

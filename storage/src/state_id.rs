@@ -149,7 +149,8 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_name_when_it_moves() {
         let dir = tempfile::tempdir().unwrap();
-        let (here, there) = (dir.path().join("here"), dir.path().join("there"));
+        let here = dir.path().join("here");
+        let there = dir.path().join("there");
         std::fs::create_dir(&here).unwrap();
         let name = identify(&here).unwrap();
         assert_eq!(identify(&here.join("")).unwrap(), name, "with a slash at the end");

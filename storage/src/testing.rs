@@ -157,7 +157,8 @@ fn id() -> VolumeId {
 }
 
 async fn empty_volumes(subject: &Subject) {
-    let (store, id) = (&subject.store, id());
+    let store = &subject.store;
+    let id = id();
     assert_eq!(ok(open_root(store, id).await), None);
     assert_eq!(kind(store.volumes.usage(id).await), ErrorKind::NotFound);
     assert_eq!(kind(store.volumes.resize(id, None, Accounting::default()).await), ErrorKind::NotFound);
@@ -183,7 +184,8 @@ async fn empty_volumes(subject: &Subject) {
 }
 
 async fn epochs(subject: &Subject) {
-    let (store, id) = (&subject.store, id());
+    let store = &subject.store;
+    let id = id();
     let root = ok(make_files(store, id, Epoch(5), Origin::Empty, None).await);
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
     for wrong in [4, 6] {
@@ -197,8 +199,10 @@ async fn epochs(subject: &Subject) {
 }
 
 async fn images(subject: &Subject) {
-    let (store, (fp, files)) = (&subject.store, &subject.image);
-    let (first, second) = (id(), id());
+    let store = &subject.store;
+    let (fp, files) = &subject.image;
+    let first = id();
+    let second = id();
     assert!(!ok(store.images.has(fp).await));
     assert_eq!(kind(make_files(store, first, Epoch(1), Origin::Image(fp), None).await), ErrorKind::NotFound);
     assert!(
@@ -238,7 +242,8 @@ async fn images(subject: &Subject) {
 }
 
 async fn sizes(subject: &Subject) {
-    let (store, id) = (&subject.store, id());
+    let store = &subject.store;
+    let id = id();
     assert_eq!(store.volumes.limits_files(), subject.quotas);
     if !subject.quotas {
         assert_eq!(kind(make_files(store, id, Epoch(1), Origin::Empty, Some(1 << 20)).await), ErrorKind::Unsupported);

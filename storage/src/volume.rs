@@ -127,8 +127,12 @@ impl NewVolume {
 
     /// A volume that a user makes.
     pub fn custom(id: VolumeId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
-        let (owner, (accounting, initial, block_size)) = (Owner::Custom, Default::default());
-        let (replaces, idle, follows, layered) = (false, false, false, false);
+        let owner = Owner::Custom;
+        let (accounting, initial, block_size) = Default::default();
+        let replaces = false;
+        let idle = false;
+        let follows = false;
+        let layered = false;
         NewVolume { id, owner, epoch, content, size, accounting, initial, block_size, replaces, idle, follows, layered }
     }
 }

@@ -32,7 +32,8 @@ pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), true)),
         other => other?,
     };
-    let (mut found, mut complete) = (Vec::new(), true);
+    let mut found = Vec::new();
+    let mut complete = true;
     for entry in disks {
         let path = entry?.path();
         let (Some(pool), Some(kind)) = (path.file_stem(), path.extension()) else { continue };

@@ -68,7 +68,9 @@ async fn dir() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name, config) = (host(dir.path()), pool("plain"), BTreeMap::new());
+    let host = host(dir.path());
+    let name = pool("plain");
+    let config = BTreeMap::new();
     let store = open_pool(&host, &name, PoolKind::Dir, &config).await.unwrap();
     let image = testing::image(&dir.path().join("images")).await.unwrap();
     testing::conformance(&Subject { store: store.clone(), image, contents: true, quotas: false }).await;
@@ -97,7 +99,8 @@ async fn dir() {
     assert!(store.volumes.list().await.unwrap()[0].complete);
 
     // A volume was moved aside for another one, whose snapshots have come, but not the volume itself.
-    let (place, aside) = (base.join(format!("instances/{half}")), base.join(format!("instances/{half}.old")));
+    let place = base.join(format!("instances/{half}"));
+    let aside = base.join(format!("instances/{half}.old"));
     std::fs::rename(place, &aside).unwrap();
     std::fs::create_dir_all(base.join(format!("snapshots/{half}.2/x"))).unwrap();
     let store = open_pool(&host, &name, PoolKind::Dir, &config).await.unwrap();
@@ -118,7 +121,8 @@ struct Small(PathBuf);
 impl Small {
     fn mount(directory: PathBuf) -> Self {
         std::fs::create_dir(&directory).unwrap();
-        let (kind, flags) = (Some("tmpfs"), nix::mount::MsFlags::empty());
+        let kind = Some("tmpfs");
+        let flags = nix::mount::MsFlags::empty();
         nix::mount::mount(kind, &directory, kind, flags, Some("size=64m")).unwrap();
         Small(directory)
     }
@@ -149,8 +153,10 @@ async fn a_full_dir_pool_loses_nothing() {
 #[tokio::test]
 async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
     let dir = tempfile::tempdir().unwrap();
-    let (name, source) = (pool("far"), dir.path().join("far").to_str().unwrap().to_owned());
-    let (kind, config) = (PoolKind::Dir, BTreeMap::from([("source".to_owned(), source)]));
+    let name = pool("far");
+    let source = dir.path().join("far").to_str().unwrap().to_owned();
+    let kind = PoolKind::Dir;
+    let config = BTreeMap::from([("source".to_owned(), source)]);
     let first = host(&dir.path().join("first"));
     let member = MemberName::new("other").unwrap();
     let other = StorageHost { state_dir: dir.path().join("other"), member, ..first.clone() };
@@ -181,7 +187,9 @@ async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
 #[tokio::test]
 async fn a_pool_that_is_away_is_not_made_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (host, name, volume) = (host(dir.path()), pool("far"), id());
+    let host = host(dir.path());
+    let name = pool("far");
+    let volume = id();
     let [place, away] = ["far", "away"].map(|name| dir.path().join(name));
     let config = BTreeMap::from([("source".to_owned(), place.to_str().unwrap().to_owned())]);
     let open = || open_pool(&host, &name, PoolKind::Dir, &config);
@@ -209,7 +217,8 @@ async fn a_pool_that_is_away_is_not_made_again() {
 #[tokio::test]
 async fn a_state_directory_can_be_moved_and_its_path_written_differently() {
     let dir = tempfile::tempdir().unwrap();
-    let (before, after) = (dir.path().join("before"), dir.path().join("after"));
+    let before = dir.path().join("before");
+    let after = dir.path().join("after");
     let released = StorageHost { state_dir: before.clone(), ..host(dir.path()) };
     let elsewhere = dir.path().join("elsewhere").to_str().unwrap().to_owned();
     let pools = [(pool("plain"), BTreeMap::new()), (pool("far"), BTreeMap::from([("source".to_owned(), elsewhere)]))];

@@ -46,7 +46,8 @@ impl Setup {
 
     /// A disk of 32 MiB with something in its second half.
     async fn qcow2(&self, name: &str) -> PathBuf {
-        let (raw, packed) = (self.dir.path().join("raw"), self.dir.path().join(name));
+        let raw = self.dir.path().join("raw");
+        let packed = self.dir.path().join(name);
         let file = File::create(&raw).unwrap();
         file.set_len(32 * MIB).unwrap();
         file.write_all_at(b"hello", 20 * MIB).unwrap();
@@ -105,7 +106,8 @@ async fn a_disk_with_layers_shares_its_image_and_outlives_it() {
     let Some(setup) = Setup::make().await else { return };
     let fp = setup.import(std::env::consts::ARCH, &setup.qcow2("disk").await).await.unwrap().fingerprint;
     let volume = NewVolume::root(InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Block, Some(64 * MIB));
-    let (volume, pool) = (NewVolume { layered: true, ..volume }, &setup.pool);
+    let volume = NewVolume { layered: true, ..volume };
+    let pool = &setup.pool;
     assert_eq!(pool.volumes.ensure(&volume, Origin::Image(&fp)).await.unwrap_err().kind(), ErrorKind::NotFound);
     setup.unpack(&fp).await.unwrap();
     let image = setup.dir.path().join(format!("storage-pools/p/images/{fp}/root.img"));
@@ -182,7 +184,8 @@ async fn hostile_disks_are_refused() {
     let good = setup.qcow2("good").await;
     let secret = setup.dir.path().join("secret");
     std::fs::write(&secret, vec![b's'; 1 << 16]).unwrap();
-    let (backed, apart) = (setup.dir.path().join("backed"), setup.dir.path().join("apart"));
+    let backed = setup.dir.path().join("backed");
+    let apart = setup.dir.path().join("apart");
     qemu_img(&["create", "-f", "qcow2", "-b", text(&secret), "-F", "raw", text(&backed)]).await;
     let cut = setup.dir.path().join("cut");
     std::fs::write(&cut, &std::fs::read(&good).unwrap()[..1000]).unwrap();

@@ -46,7 +46,8 @@ async fn unified_and_split() {
     assert_eq!(unified.size, testing::archive().len() as u64);
     assert_eq!(unified.architecture, "x86_64");
 
-    let (metadata, root) = (tarball(&[METADATA]), tarball(&[("etc/x", b"x")]));
+    let metadata = tarball(&[METADATA]);
+    let root = tarball(&[("etc/x", b"x")]);
     let mut import = store.begin_import().await.unwrap();
     import.write(&metadata).await.unwrap();
     import.start_rootfs().await.unwrap();
@@ -195,7 +196,9 @@ async fn images_leave_a_reserve_on_their_disk() {
 
 /// Returns a tarball and, if this host can make one, a squashfs image, each with a file of this content.
 pub(crate) async fn images_with(dir: &Path, content: &[u8]) -> Vec<(Fingerprint, ImageFiles)> {
-    let (images, root, squashfs) = (ImageStore::new(dir.join("store")), dir.join("root"), dir.join("squashfs"));
+    let images = ImageStore::new(dir.join("store"));
+    let root = dir.join("root");
+    let squashfs = dir.join("squashfs");
     std::fs::create_dir_all(&root).unwrap();
     std::fs::write(root.join("large"), content).unwrap();
     let mut parts = vec![(tarball(&[METADATA, ("rootfs/large", content)]), None)];
@@ -222,13 +225,15 @@ pub(crate) async fn images_with(dir: &Path, content: &[u8]) -> Vec<(Fingerprint,
 #[tokio::test]
 async fn unpacked_images_leave_a_reserve_in_their_pool() {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let (dir, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let small = tempfile::tempdir().unwrap();
     let images = images_with(dir.path(), &vec![1; 3800 << 10]).await;
     if let Err(error) = mount(Some("none"), small.path(), Some("tmpfs"), MsFlags::empty(), Some("size=4m,mode=711")) {
         basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
         return;
     }
-    let (runner, member) = (Arc::new(HostRunner), MemberName::new("n1").unwrap());
+    let runner = Arc::new(HostRunner);
+    let member = MemberName::new("n1").unwrap();
     let host = StorageHost { state_dir: small.path().to_owned(), runner, member, engine: None };
     let mut outcomes = Vec::new();
     for (fp, files) in &images {

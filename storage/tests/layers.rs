@@ -74,7 +74,7 @@ impl Pool {
     }
 
     /// Writes as a guest would. Zeros are written as a discard.
-    async fn write(&self, id: VolumeId, (at, length): (usize, usize), byte: u8) {
+    async fn write(&self, id: VolumeId, at: usize, length: usize, byte: u8) {
         let how = if byte == 0 { "-z -u".to_owned() } else { format!("-P {byte}") };
         let arguments = ["-d", "unmap", "-c", &format!("write {how} {at} {length}"), &opening(&self.chain(id).await)];
         HostRunner.run(Invocation::new("qemu-io").args(arguments)).await.unwrap();
@@ -120,7 +120,9 @@ impl Model {
 
     /// Copies the volume with its snapshots, within the pool or as a stream.
     async fn copy(&self, pool: &Pool, layered: bool, streamed: bool) -> Model {
-        let (to, progress, streams) = (volume(layered, None), Progress::new(), &pool.store.streams);
+        let to = volume(layered, None);
+        let progress = Progress::new();
+        let streams = &pool.store.streams;
         let selection =
             Selection { point: Point::Now, snapshots: self.snapshots.iter().map(|(id, _)| (*id, *id)).collect() };
         if streamed {
@@ -146,19 +148,21 @@ impl Model {
 
 async fn random_operations(seed: u64, steps: usize) {
     let Some(pool) = Pool::make().await else { return };
-    let (mut random, store) = (StdRng::seed_from_u64(seed), &pool.store);
+    let mut random = StdRng::seed_from_u64(seed);
+    let store = &pool.store;
     let mut all = vec![Model { id: pool.create(2 * MIB).await, now: vec![0; 2 * MIB], snapshots: Vec::new() }];
     for step in 0..steps {
         let index = random.random_range(0..all.len());
         let model = &mut all[index];
-        let (at, length) =
-            (random.random_range(0..model.now.len() - MIB / 2) & !511, random.random_range(1..1024) * 512);
+        let at = random.random_range(0..model.now.len() - MIB / 2) & !511;
+        let length = random.random_range(1..1024) * 512;
         let byte = random.random_range(0..6);
         if random.random_bool(0.8) {
-            pool.write(model.id, (at, length), byte).await;
+            pool.write(model.id, at, length, byte).await;
             model.now[at..at + length].fill(byte);
         }
-        let (action, chosen) = (random.random_range(0..16), random.random_range(0..model.snapshots.len().max(1)));
+        let action = random.random_range(0..16);
+        let chosen = random.random_range(0..model.snapshots.len().max(1));
         println!("seed {seed}, step {step}: action {action} on {}", model.id);
         match action {
             0..=3 if !model.snapshots.is_empty() => {
@@ -213,13 +217,13 @@ async fn volumes_and_snapshots_keep_their_content_with_more_seeds() {
 async fn copies_share_data_and_deleted_snapshots_release_it() {
     let Some(pool) = Pool::make().await else { return };
     let id = pool.create(16 * MIB).await;
-    pool.write(id, (0, 16 * MIB), 1).await;
+    pool.write(id, 0, 16 * MIB, 1).await;
     let mut model = Model { id, now: vec![1; 16 * MIB], snapshots: vec![(pool.take(id).await, vec![1; 16 * MIB])] };
     let copy = model.copy(&pool, true, false).await;
     assert!(pool.used() <= 17, "{} MiB", pool.used());
     // A schedule that keeps one snapshot, of a guest that overwrites the same blocks.
     for byte in 2..10 {
-        pool.write(id, (0, 4 * MIB), byte).await;
+        pool.write(id, 0, 4 * MIB, byte).await;
         model.now[..4 * MIB].fill(byte);
         model.snapshots.push((pool.take(id).await, model.now.clone()));
         pool.store.snapshots.remove(id, model.snapshots.remove(0).0).await.unwrap();
@@ -236,7 +240,7 @@ async fn chains_stay_short_although_snapshots_are_kept() {
     let mut model = Model { id: pool.create(MIB).await, now: vec![0; MIB], snapshots: Vec::new() };
     for number in 0..33 {
         let at = usize::from(number) * 4096;
-        pool.write(model.id, (at, 4096), number + 1).await;
+        pool.write(model.id, at, 4096, number + 1).await;
         model.now[at..at + 4096].fill(number + 1);
         let snapshot = pool.take(model.id).await;
         model.snapshots.extend((number % 10 == 0).then(|| (snapshot, model.now.clone())));
@@ -248,7 +252,8 @@ async fn chains_stay_short_although_snapshots_are_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_layer_is_not_frozen_while_another_program_writes_to_it() {
     let Some(pool) = Pool::make().await else { return };
-    let (id, snapshot) = (pool.create(MIB).await, SnapshotId(Uuid::new_v4()));
+    let id = pool.create(MIB).await;
+    let snapshot = SnapshotId(Uuid::new_v4());
     let mut writer = HostRunner.stream(Invocation::new("qemu-io").arg(opening(&pool.chain(id).await))).await.unwrap();
     // Its prompt.
     writer.stdout.as_mut().unwrap().read_u8().await.unwrap();

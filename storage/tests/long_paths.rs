@@ -8,7 +8,9 @@ use rustix::io::Errno;
 #[test]
 fn are_resolved_without_following_links() {
     let dir = tempfile::tempdir().unwrap();
-    let (tree, name, mut path) = (Tree::open(dir.path()).unwrap(), "d".repeat(255), PathBuf::new());
+    let tree = Tree::open(dir.path()).unwrap();
+    let name = "d".repeat(255);
+    let mut path = PathBuf::new();
     for _ in 0..40 {
         path.push(&name);
         tree.mkdir(&path, 0o700).unwrap();

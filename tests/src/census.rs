@@ -70,8 +70,10 @@ pub fn of(node: &Node) -> Result<Census> {
 
 /// The guests that run on a node: init processes of containers, which are the children of its LXC monitors, and QEMU.
 pub fn guests(node: &Node) -> BTreeMap<String, Guest> {
-    let (lxc, qemu) = (format!("{}/lxc", node.dir.display()), format!("{}/qemu/", node.dir.display()));
-    let (mut monitors, mut found) = (BTreeMap::new(), BTreeMap::new());
+    let lxc = format!("{}/lxc", node.dir.display());
+    let qemu = format!("{}/qemu/", node.dir.display());
+    let mut monitors = BTreeMap::new();
+    let mut found = BTreeMap::new();
     for pid in host::pids() {
         let line = command_line(pid);
         if line.starts_with("[lxc monitor]") && line.contains(&lxc) {
@@ -172,7 +174,8 @@ fn compare(bed: &Testbed) -> Result<()> {
 
 fn compare_node(node: &Node, census: &Census, owner: &[&Value], own: usize) -> Result<()> {
     let name = &node.name;
-    let (found, instances) = (census.volumes.len(), owner.len());
+    let found = census.volumes.len();
+    let instances = owner.len();
     ensure!(found == instances + own, "{name}: {found} volumes, {instances} instances and {own} storage volumes");
     let stray = |found: &BTreeSet<String>| found.difference(&census.volumes).cloned().collect::<Vec<_>>();
     ensure!(stray(&census.runtimes).is_empty(), "{name}: orphan runtime directories {:?}", stray(&census.runtimes));

@@ -88,16 +88,21 @@ impl ImageServer {
     pub fn start(authority: &Authority, netns: &str, address: IpAddr) -> Result<Self> {
         let config = Arc::new(authority.server_config(address)?);
         let listener = listen(netns, (address, PORT))?;
-        let (files, served) = (Files::default(), Arc::<Mutex<BTreeMap<String, usize>>>::default());
+        let files = Files::default();
+        let served = Arc::<Mutex<BTreeMap<String, usize>>>::default();
         let stop = Arc::new(AtomicBool::new(false));
         let server = Self { url: format!("https://{address}:{PORT}"), files, served, stop };
-        let (files, served, stop) = (server.files.clone(), server.served.clone(), server.stop.clone());
+        let files = server.files.clone();
+        let served = server.served.clone();
+        let stop = server.stop.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if stop.load(Ordering::SeqCst) {
                     return;
                 }
-                let (config, files, served) = (config.clone(), files.clone(), served.clone());
+                let config = config.clone();
+                let files = files.clone();
+                let served = served.clone();
                 // A client that disconnects does not matter to the test.
                 std::thread::spawn(move || drop(respond(&config, stream, &files, &served)));
             }
@@ -120,7 +125,8 @@ impl ImageServer {
     /// # Errors
     /// If the parts cannot be read.
     pub fn publish(&self, serial: &str, parts: &Parts) -> Result<String> {
-        let (meta, root) = (std::fs::read(&parts.metadata)?, std::fs::read(&parts.rootxz)?);
+        let meta = std::fs::read(&parts.metadata)?;
+        let root = std::fs::read(&parts.rootxz)?;
         let fingerprint = sha256(&[&meta, &root]);
         // Each client looks for the metadata under its own name.
         let metadata = |kind: &str| {
@@ -181,7 +187,8 @@ fn respond(
     }
     let head = String::from_utf8(head)?;
     let mut words = head.split(' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     let found = files.lock().expect("no thread panics while it holds it").get(path).cloned();
     if method == "GET" {
         *served.lock().expect("no thread panics while it holds it").entry(path.to_owned()).or_default() += 1;
@@ -243,7 +250,9 @@ impl Parts {
             yaml.replace("release: \"1\"", &format!("release: \"{}\"", number + 1)),
         )?;
         let text = |path: &Path| path.to_str().map(str::to_owned).context("a plain path");
-        let (metadata, rootxz, squashfs) = (at("lxd.tar.xz"), at("rootfs.tar.xz"), at("rootfs.squashfs"));
+        let metadata = at("lxd.tar.xz");
+        let rootxz = at("rootfs.tar.xz");
+        let squashfs = at("rootfs.squashfs");
         let root = text(&tree.join("rootfs"))?;
         host::run(&["tar", "-C", &text(&tree)?, "-cJf", &text(&metadata)?, "metadata.yaml"])?;
         host::run(&["tar", "-C", &root, "-cJf", &text(&rootxz)?, "."])?;

@@ -52,8 +52,10 @@ impl Load {
         };
         for writer in 0..writers {
             let apis: Vec<Api> = apis.iter().map(|a| a.clone().timeout(Duration::from_secs(5))).collect();
-            let (stop, known) = (load.stop.clone(), load.known.clone());
-            let (good, bad) = (load.acknowledged.clone(), load.refused.clone());
+            let stop = load.stop.clone();
+            let known = load.known.clone();
+            let good = load.acknowledged.clone();
+            let bad = load.refused.clone();
             let path = format!("/1.0/instances/{instance}");
             load.threads.push(std::thread::spawn(move || {
                 let mut at = writer;
@@ -93,7 +95,8 @@ impl Load {
     /// # Errors
     /// If they are not in time.
     pub fn progress(&self, count: u64, within: Duration) -> Result<Duration> {
-        let (begun, wanted) = (Instant::now(), self.acknowledged() + count);
+        let begun = Instant::now();
+        let wanted = self.acknowledged() + count;
         wait::until_true(&format!("{count} more acknowledged writes"), within, || Ok(self.acknowledged() >= wanted))?;
         Ok(begun.elapsed())
     }

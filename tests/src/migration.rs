@@ -57,7 +57,8 @@ pub fn launch_vm(bed: &Testbed, name: &str, owner: &Node, options: &[&str]) -> R
 /// If it does not.
 pub fn wait_for_agent(node: &Node, name: &str) -> Result<()> {
     // Not with the client: starting that program again and again would slow down the guest.
-    let (api, body) = (node.api(), json!({"command": ["true"], "wait-for-websocket": false}));
+    let api = node.api();
+    let body = json!({"command": ["true"], "wait-for-websocket": false});
     let responds = || api.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| Some(()));
     vms::until(node, name, &format!("the agent of {name} responds"), responds)
 }

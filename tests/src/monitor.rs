@@ -24,7 +24,8 @@ const NOBODY: u32 = 65_534;
 
 /// Writes an ELF file that is loaded at 1 MiB, and runs this code in long mode.
 pub fn write_kernel(path: &Path, code: &[u8]) -> Result<()> {
-    let (address, length) = ((1u64 << 20).to_le_bytes(), (code.len() as u64).to_le_bytes());
+    let address = (1u64 << 20).to_le_bytes();
+    let length = (code.len() as u64).to_le_bytes();
     let header: [(usize, &[u8]); 5] =
         [(0, b"\x7fELF\x02\x01\x01"), (18, &[62]), (24, &address), (32, &[64]), (54, &[56, 0, 1])];
     let segment: [(usize, &[u8]); 6] =
@@ -38,7 +39,8 @@ pub fn write_kernel(path: &Path, code: &[u8]) -> Result<()> {
 
 /// Sends a request to the monitor with this runtime directory, and waits for its answer.
 pub fn ask<T: DeserializeOwned>(directory: &Path, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<T> {
-    let (stream, line) = (UnixStream::connect(directory.join("control.sock"))?, serde_json::to_string(request)? + "\n");
+    let stream = UnixStream::connect(directory.join("control.sock"))?;
+    let line = serde_json::to_string(request)? + "\n";
     let files: Vec<_> = file.iter().map(AsRawFd::as_raw_fd).collect();
     let beside: Vec<_> = file.iter().map(|_| ControlMessage::ScmRights(&files)).collect();
     sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(line.as_bytes())], &beside, MsgFlags::MSG_NOSIGNAL, None)?;

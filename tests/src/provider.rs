@@ -30,9 +30,11 @@ impl Provider {
     /// # Errors
     /// It does not answer; the error has its output.
     pub fn start(authority: &Authority, netns: &str, address: IpAddr, redirect: &str) -> Result<Self> {
-        let (directory, netns) = (tempfile::tempdir()?, format!("--net=/run/netns/{netns}"));
+        let directory = tempfile::tempdir()?;
+        let netns = format!("--net=/run/netns/{netns}");
         let (certificate, key) = authority.issue(address)?;
-        let (pem, output) = (directory.path().join("server.pem"), File::create(directory.path().join("output"))?);
+        let pem = directory.path().join("server.pem");
+        let output = File::create(directory.path().join("output"))?;
         std::fs::write(&pem, certificate.pem() + &key.serialize_pem())?;
         let issuer = format!("https://{address}:{PORT}");
         let process = Command::new("nsenter")
@@ -58,7 +60,8 @@ impl Provider {
     /// # Errors
     /// The call fails.
     pub fn control(&self, name: &str, argument: &Value) -> Result<Value> {
-        let (url, body) = (format!("{}/test/{name}", self.issuer), argument.to_string());
+        let url = format!("{}/test/{name}", self.issuer);
+        let body = argument.to_string();
         let curl = ["nsenter", &self.netns, "curl", "-fsSk", "--noproxy", "*", "--max-time", "60", "-d", &body, &url];
         Ok(serde_json::from_str(&host::run(&curl)?)?)
     }

@@ -30,7 +30,8 @@ impl Radosgw {
     /// # Errors
     /// It does not answer; the error has its output.
     pub fn start(authority: &Authority, netns: &str, address: SocketAddr) -> Result<Self> {
-        let (directory, netns) = (tempfile::tempdir()?, format!("--net=/run/netns/{netns}"));
+        let directory = tempfile::tempdir()?;
+        let netns = format!("--net=/run/netns/{netns}");
         let (certificate, key) = authority.issue(address.ip())?;
         std::fs::write(directory.path().join("server.pem"), certificate.pem() + &key.serialize_pem())?;
         let output = File::create(directory.path().join("output"))?;
@@ -56,7 +57,8 @@ impl Radosgw {
     /// # Errors
     /// The server refuses it.
     pub fn request(&self, method: &str, path: &str, options: &[&str]) -> Result<String> {
-        let (login, url) = (format!("{KEY}:{SECRET}"), format!("{}/{path}", self.url));
+        let login = format!("{KEY}:{SECRET}");
+        let url = format!("{}/{path}", self.url);
         let curl = ["nsenter", &self.netns, "curl", "-fsSk", "--noproxy", "*", "--max-time", "60", "-X", method, &url];
         let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "-u", &login];
         let headers = ["-H", "x-amz-content-sha256:UNSIGNED-PAYLOAD", "-H", "content-type:application/xml"];

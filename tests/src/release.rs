@@ -101,8 +101,10 @@ fn unpack(packed: &Path, into: &Path) -> Result<()> {
 
 /// All releases are built in one directory below `releases`, which stays for the next one.
 fn build(revision: &str, profile: Profile, releases: &Path, into: &Path) -> Result<()> {
-    let (source, target) = (emptied(releases.join("source"))?, releases.join("build"));
-    let (tree, archive) = (concat!(env!("CARGO_MANIFEST_DIR"), "/.."), source.join("source.tar"));
+    let source = emptied(releases.join("source"))?;
+    let target = releases.join("build");
+    let tree = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+    let archive = source.join("source.tar");
     host::run(&["git", "-C", tree, "archive", "--output", text(&archive)?, revision])?;
     // With the times of the commit, cargo would take the build of another release for up to date.
     host::run(&["tar", "--touch", "-xf", text(&archive)?, "-C", text(&source)?])?;

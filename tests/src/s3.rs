@@ -61,7 +61,8 @@ impl S3Store {
         let state = store.state.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (config, state) = (config.clone(), state.clone());
+                let config = config.clone();
+                let state = state.clone();
                 // A client that disconnects does not matter to the test.
                 std::thread::spawn(move || drop(respond(&config, stream, &state)));
             }
@@ -148,7 +149,8 @@ fn read(stream: &mut impl Read) -> Result<Request> {
     let head = String::from_utf8(head)?;
     let mut lines = head.lines();
     let mut words = lines.next().unwrap_or_default().split(' ');
-    let (method, target) = (words.next().unwrap_or_default(), words.next().context("a request has a path")?);
+    let method = words.next().unwrap_or_default();
+    let target = words.next().context("a request has a path")?;
     let headers: BTreeMap<String, &str> = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim()))
@@ -203,7 +205,9 @@ fn answer(request: &Request, state: &mut State) -> Option<(&'static str, Vec<u8>
 /// A page of `ListObjectsV2`.
 fn list(request: &Request, state: &State) -> String {
     let value = |name: &str| request.query.get(name).map(|text| text.replace("%2F", "/")).unwrap_or_default();
-    let (prefix, delimiter, after) = (value("prefix"), value("delimiter"), value("continuation-token"));
+    let prefix = value("prefix");
+    let delimiter = value("delimiter");
+    let after = value("continuation-token");
     let found = state.objects.keys().filter_map(|key| {
         let rest = key.strip_prefix(prefix.as_str())?;
         let directory = rest.split_once('/').filter(|_| !delimiter.is_empty());

@@ -87,7 +87,8 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     };
     let directory = image(None)?;
     let scratch = tempfile::tempdir_in(&directory).context("make a directory for the job")?;
-    let (disk, log) = (scratch.path().join("disk"), directory.join(format!("{}.log", job.name)));
+    let disk = scratch.path().join("disk");
+    let log = directory.join(format!("{}.log", job.name));
     // A short path, as it is that of a socket.
     let sockets = tempfile::tempdir().context("make a directory for the shell")?;
     let shell = sockets.path().join("shell");
@@ -157,6 +158,7 @@ fn make_disk(job: &Job<'_>, script: &str, files: &Path, disk: &Path) -> Result<(
     std::fs::write(&run, script)?;
     std::fs::set_permissions(&run, PermissionsExt::from_mode(0o755))?;
     std::fs::File::create(disk)?.set_len(size)?;
-    let (files, disk) = (files.display().to_string(), disk.display().to_string());
+    let files = files.display().to_string();
+    let disk = disk.display().to_string();
     host::run(&["mkfs.ext4", "-q", "-F", "-O", "^has_journal", "-m", "0", "-d", &files, &disk]).map(drop)
 }

@@ -47,7 +47,8 @@ fn missed(waited: Duration, used: impl Fn() -> Duration) -> Option<String> {
 
 /// CPU times of the QEMU processes of a VM. During a live migration, it has two.
 fn cpu_times(testbed: &Path, name: &str) -> BTreeMap<i32, Duration> {
-    let (testbed, name) = (format!("{}/", testbed.display()), format!(" guest={name},"));
+    let testbed = format!("{}/", testbed.display());
+    let name = format!(" guest={name},");
     let is_its = |pid: &i32| {
         let line = census::command_line(*pid);
         line.contains(&testbed) && line.contains(&name)
@@ -124,7 +125,8 @@ mod tests {
         let mut shell = shell.args(arguments).stdin(piped()).stdout(piped()).spawn().unwrap();
         std::io::Read::read_exact(shell.stdout.as_mut().unwrap(), &mut [0]).unwrap();
         let of = |testbed: &str, name| cpu_times(Path::new(testbed), name);
-        let (own, others) = (of("/bed1", "v1"), [of("/bed1", "v"), of("/bed", "v1")]);
+        let own = of("/bed1", "v1");
+        let others = [of("/bed1", "v"), of("/bed", "v1")];
         shell.wait().unwrap();
         assert!(own[&i32::try_from(shell.id()).unwrap()] > Duration::ZERO, "{own:?}");
         assert!(others.iter().all(BTreeMap::is_empty), "{others:?}");

@@ -37,7 +37,8 @@ fn play(client: &Cli, book: &str, variables: &serde_json::Value) -> u32 {
         .env("ANSIBLE_HOME", client.home().join("ansible"));
     command.env("SSL_CERT_FILE", client.home().join("server.crt"));
     let output = command.output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{book}: {out}{err}");
     let recap = out.lines().last().into_iter().chain(out.lines().rev()).find(|l| l.contains("changed=")).unwrap();
     let changed = recap.split_once("changed=").unwrap().1.split_whitespace().next().unwrap();
@@ -69,7 +70,8 @@ fn inventory(bed: &Testbed) {
     let client = Cli::named(Client::Basalt, bed, "inventory").unwrap();
     let follower = bed.follower().unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ansible/inventory.py");
-    let (socket, url) = (follower.dir.join("unix.socket").display().to_string(), follower.url());
+    let socket = follower.dir.join("unix.socket").display().to_string();
+    let url = follower.url();
     let output = client.tool(&["/usr/bin/python3", script, socket.as_str(), url.as_str(), "busybox"]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

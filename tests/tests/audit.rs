@@ -12,7 +12,8 @@ use serde_json::Value;
 fn records_of_all_members_survive_a_crash() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
     let run = |node: usize, line: &str| bed.nodes[node].basalt(&line.split(' ').collect::<Vec<_>>()).unwrap();
     run(1, &format!("create c --empty --target {}", first.name));
     run(1, "config set c user.a=hunter2");

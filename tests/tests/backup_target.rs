@@ -139,7 +139,8 @@ fn a_directory_of_another_member() {
     let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::fake(3) }).unwrap();
     let [one, two, other] = &bed.nodes[..] else { panic!("three nodes") };
-    let (safe, key) = (bed.dir().join("safe"), keys.path().join("nas.key"));
+    let safe = bed.dir().join("safe");
+    let key = keys.path().join("nas.key");
     let create = format!("backup target create nas dir path={} --target {}", safe.display(), two.name);
     assert!(refused(one, &create).contains("basalt backup key"), "it says how to begin");
     run(one, &format!("backup key {}", key.display()));
@@ -223,7 +224,8 @@ fn a_trial_restore_boots_the_container() {
     let keys = tempfile::tempdir().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::real(1) }).unwrap();
-    let (node, safe) = (&bed.nodes[0], bed.dir().join("safe"));
+    let node = &bed.nodes[0];
+    let safe = bed.dir().join("safe");
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file).unwrap();
     run(node, &format!("image import {} --alias busybox", file.display()));

@@ -123,7 +123,8 @@ fn containers_of_lxd_and_incus_start_here() {
     .into_iter()
     .enumerate()
     {
-        let (name, file) = (format!("c{number}"), exports.join(file));
+        let name = format!("c{number}");
+        let file = exports.join(file);
         node.basalt(&["import", file.to_str().unwrap(), &name]).unwrap();
         let program = format!("{name}/bin/busybox");
         node.basalt(&["file", "push", busybox.to_str().unwrap(), &program, "--mode", "755"]).unwrap();
@@ -137,7 +138,8 @@ fn containers_of_lxd_and_incus_start_here() {
 fn an_instance_is_imported_where_its_storage_volume_is() {
     require!(facility::containers());
     let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let (here, there) = (&bed.nodes[0], bed.nodes[1].name.as_str());
+    let here = &bed.nodes[0];
+    let there = bed.nodes[1].name.as_str();
     let file = bed.dir().join("c1.tar.gz");
     let file = file.to_str().unwrap();
     here.basalt(&["storage", "volume", "create", "default", "data", "--target", there]).unwrap();

@@ -77,7 +77,8 @@ fn survives(rounds: u64) {
     let churn = Churn::start(&apis);
     let begun = Instant::now();
     for round in 0..rounds {
-        let (fault, pause) = (Fault::random(&mut random), Duration::from_millis(random.random_range(0..400)));
+        let fault = Fault::random(&mut random);
+        let pause = Duration::from_millis(random.random_range(0..400));
         let begun = Instant::now();
         let outage = one_round(&bed, &load, &guests, fault, pause)
             .unwrap_or_else(|error| panic!("round {round} of seed {seed}, {fault:?} after {pause:?}: {error:#}"));
@@ -100,7 +101,8 @@ fn populate(bed: &Testbed) -> Guests {
     bed.nodes[0].basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
     let api = bed.nodes[0].api();
     for number in 0..6 {
-        let (name, node) = (format!("c{number}"), &bed.nodes[number % 3]);
+        let name = format!("c{number}");
+        let node = &bed.nodes[number % 3];
         api.create(&name, "busybox", Some(&node.name), &Value::Null).unwrap();
         api.act(&name, "start", false).unwrap();
     }
@@ -145,7 +147,8 @@ fn one_round(bed: &Testbed, load: &Load, guests: &Guests, fault: Fault, pause: D
 
 /// Waits for a write through `node`, and returns how long that took.
 fn first_write(node: &Node) -> Result<Duration> {
-    let (begun, api) = (Instant::now(), node.api().timeout(3 * SECOND));
+    let begun = Instant::now();
+    let api = node.api().timeout(3 * SECOND);
     wait::until_true("the majority accepts writes", 30 * SECOND, || {
         api.run("PATCH", "/1.0", &json!({"config": {"user.after": format!("{begun:?}")}})).map(|_| true)
     })?;
@@ -164,7 +167,8 @@ fn all_running(bed: &Testbed, guests: &Guests) -> Result<()> {
 /// Waits until the node accepts writes and shows those of others.
 fn rejoined(bed: &Testbed, node: &Node) -> Result<()> {
     let stamp = format!("{:?}", Instant::now());
-    let (api, leader) = (node.api().timeout(5 * SECOND), bed.leader()?);
+    let api = node.api().timeout(5 * SECOND);
+    let leader = bed.leader()?;
     wait::until_true(&format!("{} accepts writes again", node.name), 30 * SECOND, || {
         api.run("PATCH", "/1.0", &json!({"config": {"user.back": stamp}})).map(|_| true)
     })?;
@@ -218,14 +222,17 @@ impl Churn {
     fn start(apis: &[Api]) -> Self {
         let apis: Vec<Api> = apis.iter().map(|a| a.clone().timeout(8 * SECOND)).collect();
         let mut churn = Churn { stop: Arc::default(), made: Arc::default(), known: Arc::default(), thread: None };
-        let (stop, made, known) = (churn.stop.clone(), churn.made.clone(), churn.known.clone());
+        let stop = churn.stop.clone();
+        let made = churn.made.clone();
+        let known = churn.known.clone();
         churn.thread = Some(std::thread::spawn(move || {
             for number in 0_usize.. {
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }
                 std::thread::sleep(PAUSE);
-                let (api, name) = (&apis[number % apis.len()], format!("t{number}"));
+                let api = &apis[number % apis.len()];
+                let name = format!("t{number}");
                 if api.create(&name, "", None, &Value::Null).is_err() {
                     continue;
                 }

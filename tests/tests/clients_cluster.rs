@@ -326,7 +326,8 @@ fn evacuate(bed: &Bed) {
         let shown = state(name);
         assert!(shown.starts_with(&format!("{name},{word},")) && !shown.ends_with(&node.name), "{shown}");
     };
-    let (e1, e2) = (format!("e1,RUNNING,{}", node.name), format!("e2,STOPPED,{}", node.name));
+    let e1 = format!("e1,RUNNING,{}", node.name);
+    let e2 = format!("e2,STOPPED,{}", node.name);
     bed.create("e1", 2);
     bed.create("e2", 2);
     bed.run(&["init", "busybox", "e4", "--target", &node.name, "-c", "cluster.evacuate=stop"]);
@@ -363,7 +364,8 @@ fn evacuate(bed: &Bed) {
 /// An evacuation finishes, and loses nothing, when any member is killed in the middle of it.
 fn evacuate_with_kill(bed: &Bed) {
     for (round, victim) in [2, 0, 1].into_iter().enumerate() {
-        let (node, victim) = (&bed.bed.nodes[2], &bed.bed.nodes[victim]);
+        let node = &bed.bed.nodes[2];
+        let victim = &bed.bed.nodes[victim];
         bed.create("e1", 2);
         bed.run(&["start", "e1"]);
         bed.run(&["exec", "e1", "--", "sh", "-c", "echo held > /root/diary; sync"]);
@@ -408,7 +410,8 @@ fn evacuate_with_kill(bed: &Bed) {
 }
 
 fn certificate(bed: &Bed) {
-    let (certificate, key) = (bed.cli.home().join("new.crt"), bed.cli.home().join("new.key"));
+    let certificate = bed.cli.home().join("new.crt");
+    let key = bed.cli.home().join("new.key");
     let mut openssl = bed.cli.tool(&[
         "openssl",
         "req",
@@ -430,7 +433,8 @@ fn certificate(bed: &Bed) {
         certificate.to_str().unwrap(),
     ]);
     assert!(openssl.output().unwrap().status.success(), "openssl");
-    let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
+    let certificate = certificate.to_str().unwrap();
+    let key = key.to_str().unwrap();
     bed.refused(&["cluster", "update-certificate", "basalt:", certificate, certificate], &["cluster_certificate_key"]);
     bed.run(&["cluster", "update-certificate", "basalt:", certificate, key]);
     // Every member serves it a moment later; the client has pinned it.
@@ -447,7 +451,8 @@ fn certificate(bed: &Bed) {
 }
 
 fn remove(bed: &Bed) {
-    let (first, follower) = (&bed.bed.nodes[0].name, bed.bed.follower().unwrap().name.clone());
+    let first = &bed.bed.nodes[0].name;
+    let follower = bed.bed.follower().unwrap().name.clone();
     let leaver = bed.bed.nodes.iter().rev().find(|n| n.name != follower && n.name != *first).unwrap();
     bed.run(&["cluster", "remove", &leaver.name]);
     bed.hides(&["cluster", "list"], &leaver.name);

@@ -389,7 +389,8 @@ fn a_member_without_a_vote_shows_what_was_just_written() {
         let others: Vec<&Value> = members.iter().filter(|member| member["database"] == false).collect();
         Ok(bed.nodes.iter().find(|node| others.len() == 1 && others[0]["server_name"] == node.name))
     });
-    let (reader, writer) = (learner.unwrap().api(), bed.leader().unwrap().api());
+    let reader = learner.unwrap().api();
+    let writer = bed.leader().unwrap().api();
     let is_missed = |n: &u32| {
         // The leader begins to send batches after a few changes.
         (0..10).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
@@ -451,7 +452,8 @@ fn a_full_disk_refuses_writes_and_recovers() {
     let filler = node.dir.join("filler");
     fill(&filler);
     // The log has preallocated space, but less than the whole disk.
-    let (api, blob) = (node.api().timeout(10 * SECOND), "x".repeat(60_000));
+    let api = node.api().timeout(10 * SECOND);
+    let blob = "x".repeat(60_000);
     let refused = (0..(64 << 20) / blob.len()).find_map(|_| write(&api, "blob", &blob).err());
     let refused = format!("{:#}", refused.expect("a write is refused"));
     assert!(refused.to_lowercase().contains("space"), "it says why: {refused}");
@@ -474,7 +476,8 @@ fn uploads_leave_a_reserve(node: &Node, outside: &Path) {
     let refused = run(format!("storage volume import default {} large --type iso", iso.display()));
     assert!(format!("{:#}", refused.unwrap_err()).contains("must leave 6MiB free"));
 
-    let (backup, ballast) = (outside.join("volume.tar.gz").display().to_string(), node.dir.join("ballast"));
+    let backup = outside.join("volume.tar.gz").display().to_string();
+    let ballast = node.dir.join("ballast");
     run("storage volume create default v".into()).unwrap();
     run(format!("storage volume export default v {backup}")).unwrap();
     std::fs::copy(&iso, &ballast).unwrap();

@@ -72,7 +72,8 @@ fn nfs_refuses_late_writes_in_a_vm() {
 
 /// Runs `count` tests of the driver `shared`.
 fn on_nfs(name: &str, filter: &str, count: usize) -> Result<()> {
-    let (files, command) = (&[test_program("shared")?, script("nfs.sh")], &format!("bash /job/nfs.sh {filter}"));
+    let files = &[test_program("shared")?, script("nfs.sh")];
+    let command = &format!("bash /job/nfs.sh {filter}");
     let output = vm::run(&Job { name, kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT })?;
     ensure!(output.contains(&format!(" {count} passed")) && !output.contains("skipped: "), "{output}");
     Ok(())
@@ -193,7 +194,8 @@ fn script(name: &str) -> PathBuf {
 /// Runs these parts of the script.
 fn microvms(name: &str, parts: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (tiny, at) = (directory.path().join("tiny.tar.gz"), directory.path().to_str().context("a path is text")?);
+    let tiny = directory.path().join("tiny.tar.gz");
+    let at = directory.path().to_str().context("a path is text")?;
     image::machine(&tiny)?;
     let kernel =
         "cd $0; tar -xf tiny.tar.gz; qemu-img convert rootfs.img raw; mcopy -i raw@@1M ::vmlinuz ::initrd.img .
@@ -216,13 +218,15 @@ fn hardware(part: &str, kind: Kind) -> Result<()> {
     image::machine(&tiny)?;
     let mut devices = format!("{HARDWARE} {}", if matches!(kind, Kind::Hypervisor) { NUMA } else { "" });
     for name in ["pci", "usb"] {
-        let (disk, mut content) = (directory.path().join(name), format!("{name} disk").into_bytes());
+        let disk = directory.path().join(name);
+        let mut content = format!("{name} disk").into_bytes();
         content.resize(1 << 20, 0);
         std::fs::write(&disk, content)?;
         devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
     }
     let devices: Vec<String> = devices.split_whitespace().map(str::to_owned).collect();
-    let (hyperv, source) = (directory.path().join("hyperv"), script("hyperv.s"));
+    let hyperv = directory.path().join("hyperv");
+    let source = script("hyperv.s");
     host::run(&["cc", "-nostdlib", "-static", "-o", &hyperv.to_string_lossy(), &source.to_string_lossy()])?;
     let files = &[script("hardware.sh"), script("checks.sh"), tiny, hyperv, basaltd().to_owned(), basalt().to_owned()];
     let command = &format!("bash /job/hardware.sh {part}");

@@ -22,7 +22,8 @@ fn unpacked(file: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(file).unwrap()));
     let mut files = BTreeMap::new();
     for entry in archive.entries().unwrap() {
-        let (mut entry, mut content) = (entry.unwrap(), String::new());
+        let mut entry = entry.unwrap();
+        let mut content = String::new();
         entry.read_to_string(&mut content).unwrap();
         files.insert(entry.path().unwrap().display().to_string(), content);
     }
@@ -33,7 +34,8 @@ fn unpacked(file: &Path) -> BTreeMap<String, String> {
 fn a_cluster_is_checked_with_and_without_a_member() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
     let run = |line: &str| first.basalt(&line.replace("MARKER", MARKER).split(' ').collect::<Vec<_>>()).unwrap();
     run(
         "create c --empty -c user.MARKER=MARKER -c environment.A=MARKER -c cloud-init.user-data=MARKER -c limits.cpu=1",

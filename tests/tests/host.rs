@@ -126,7 +126,8 @@ fn container_lifecycle_on_three_nodes() {
 fn guests_are_unprivileged_and_limited() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let limits = json!({"limits.memory": "64MiB", "limits.processes": "40", "limits.cpu": "1"});
     launch(&api, "limited", None, &limits);
     launch(&api, "other", None, &Value::Null);
@@ -165,7 +166,8 @@ fn guests_are_unprivileged_and_limited() {
 fn guests_outlive_the_agent() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &json!({"user.a": "own"}));
     launch(&api, "c2", None, &Value::Null);
     assert_eq!(own_key(&api, "c1", "lxd", "user.a").unwrap(), "own");
@@ -210,7 +212,8 @@ fn guests_outlive_the_agent() {
 fn a_guest_that_ends_is_started_again_when_asked() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &json!({"boot.autorestart": "true"}));
     let guests = census::of(node).unwrap().guests;
     let first = guests.values().next().unwrap();
@@ -231,13 +234,15 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
     println!("HOST_SEED={seed} HOST_ROUNDS={rounds} replays this run");
     let mut random = StdRng::seed_from_u64(seed);
     let bed = cluster(1, storage);
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     for round in 0..rounds {
         let name = format!("r{round}");
         for step in ["create", "start", "stop", "delete"] {
             let moment = Duration::from_micros(random.random_range(0..350_000));
             std::thread::scope(|scope| {
-                let (api, name) = (&api, &name);
+                let api = &api;
+                let name = &name;
                 let attempt = scope.spawn(move || match step {
                     "create" => api.create(name, "busybox", None, &Value::Null),
                     "delete" => api.delete(name),
@@ -308,7 +313,8 @@ fn killed_at_any_moment_on_zfs() {
 fn instances_on_zfs_are_clones() {
     require!(facility::containers().or_else(facility::zfs));
     let bed = cluster(1, "zfs");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     launch(&api, "c2", None, &Value::Null);
     exec(node, "c1", "echo mine > /root/mine");
@@ -422,7 +428,8 @@ fn links_in_a_guest_are_not_followed_on_the_host() {
 fn a_full_pool_is_reported_and_recovers() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     let pool = node.dir.join("storage-pools/default");
     // A small file system over the directory where volumes are created.

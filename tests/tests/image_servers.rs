@@ -34,7 +34,8 @@ impl Shell<'_> {
 
     fn run(&self, arguments: &[&str]) -> String {
         let output = self.output(arguments);
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{} {}: {}: {out}{err}", self.cli.client, arguments.join(" "), output.status);
         out.into_owned()
     }

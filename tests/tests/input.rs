@@ -224,7 +224,8 @@ fn incomplete_requests_time_out() {
     let response = node.api().call("POST", "/1.0/instances/c1/exec", &exec).unwrap();
     assert_eq!(response.status, 202, "{:?}", response.json());
 
-    let (half_socket, slow_socket) = (socket.clone(), socket);
+    let half_socket = socket.clone();
+    let slow_socket = socket;
     let half = std::thread::spawn(|| {
         part_of(half_socket, "POST /1.0/profiles HTTP/1.1\r\nHost: x\r\nContent-Length: 30\r\n\r\n{\"name\"", false)
     });
@@ -253,7 +254,8 @@ fn connections() -> usize {
 
 /// Opens idle connections from inside the fabric's namespace.
 fn idle_tcp(netns: &str, node: &Node, count: usize) -> Vec<TcpStream> {
-    let (netns, address) = (format!("/run/netns/{netns}"), node.api_address());
+    let netns = format!("/run/netns/{netns}");
+    let address = node.api_address();
     std::thread::spawn(move || {
         let netns = std::fs::File::open(netns).unwrap();
         nix::sched::setns(netns, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();

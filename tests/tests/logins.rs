@@ -19,7 +19,8 @@ fn curl(cli: &Cli, arguments: &[&str]) -> Value {
 /// Redeems a link as the login page does, and returns the caller of a request with the new login.
 fn open(cli: &Cli, link: &str, password: &str) -> Value {
     let (base, secret) = link.trim().split_once("/ui/login#").unwrap();
-    let (body, origin) = (json!({"link": secret, "password": password}).to_string(), format!("Origin: {base}"));
+    let body = json!({"link": secret, "password": password}).to_string();
+    let origin = format!("Origin: {base}");
     let login = curl(cli, &["-H", &origin, "-d", &body, &format!("{base}/1.0/auth/logins")]);
     let proof = format!("X-Basalt-Proof: {}", login["metadata"]["proof"].as_str().unwrap_or_else(|| panic!("{login}")));
     curl(cli, &["-H", &origin, "-H", &proof, &format!("{base}/1.0/auth/identities/current")])["metadata"].take()

@@ -198,9 +198,11 @@ struct Device {
 
 impl Device {
     fn new(bed: &Testbed) -> Self {
-        let (file, mount) = (bed.dir().join("device.img"), bed.dir().join("device"));
+        let file = bed.dir().join("device.img");
+        let mount = bed.dir().join("device");
         std::fs::create_dir(&mount).unwrap();
-        let (file, at) = (file.to_str().unwrap(), mount.to_str().unwrap());
+        let file = file.to_str().unwrap();
+        let at = mount.to_str().unwrap();
         host::run(&["truncate", "-s", "64M", file]).unwrap();
         host::run(&["mkfs.ext4", "-q", file]).unwrap();
         host::run(&["mount", "-o", "loop", file, at]).unwrap();

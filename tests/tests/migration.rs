@@ -311,7 +311,8 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
     bed.nodes[0].basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
     bed.nodes[0].api().create("a", "busybox", Some(&bed.nodes[0].name), &Value::Null).unwrap();
     for round in 0..rounds {
-        let (text, snapshot) = (format!("round {round}"), format!("s{round}"));
+        let text = format!("round {round}");
+        let snapshot = format!("s{round}");
         let to = bed.nodes[random.random_range(0..3)].name.clone();
         write(&bed.nodes[0].api(), "a", &text).unwrap();
         let body = json!({"name": snapshot});
@@ -381,7 +382,8 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
 
 /// Moves `a` with a storage volume: stopped, with an agent that is killed, and then while it runs.
 fn move_volume_and_kill(bed: &Testbed, random: &mut StdRng) {
-    let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let from = bed.node(&owner(&api, "a").unwrap()).unwrap();
     let to = bed.nodes.iter().find(|node| node.name != from.name).unwrap();
     let note =
@@ -413,7 +415,8 @@ fn move_volume_and_kill(bed: &Testbed, random: &mut StdRng) {
 
 fn run_and_kill(bed: &Testbed, victim: &basalt_tests::testbed::Node, step: &Step<'_>, moment: Duration) {
     std::thread::scope(|scope| {
-        let (api, request) = (bed.nodes[0].api(), step.request);
+        let api = bed.nodes[0].api();
+        let request = step.request;
         let attempt = scope.spawn(move || request(&api));
         let begun = Instant::now();
         while begun.elapsed() < moment && !attempt.is_finished() {

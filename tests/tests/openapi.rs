@@ -27,7 +27,8 @@ fn missing() -> facility::Missing {
 /// Creates a trusted client certificate, and returns a file with it and its key.
 fn trusted(bed: &Testbed) -> PathBuf {
     let file = bed.dir().join("client.pem");
-    let (key, certificate) = (bed.dir().join("client.key"), bed.dir().join("client.crt"));
+    let key = bed.dir().join("client.key");
+    let certificate = bed.dir().join("client.crt");
     let output = Command::new("openssl")
         .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"])
         .args(["-subj", "/CN=schemathesis", "-keyout"])
@@ -157,7 +158,8 @@ fn fuzz(extent: &[&str]) {
         let words = [&*netns, "curl", "-sk", "-H", "Accept-Encoding: gzip", option, &url];
         Command::new("nsenter").args(words).output().unwrap().stdout
     };
-    let (packed, whole) = (fetch("--http1.1"), fetch("--compressed"));
+    let packed = fetch("--http1.1");
+    let whole = fetch("--compressed");
     assert_eq!(whole, document.bytes);
     assert!(packed.len() < whole.len() / 8, "{} of {}", packed.len(), whole.len());
 

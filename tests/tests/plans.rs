@@ -17,7 +17,8 @@ fn run(node: &Node, line: &str) -> String {
 
 /// Writes a file that cannot be compressed to the root disk, and to the volume.
 fn push(bed: &Testbed, name: &str, mib: usize) {
-    let (mut part, path) = (vec![0; 1 << 20], bed.dir().join(name));
+    let mut part = vec![0; 1 << 20];
+    let path = bed.dir().join(name);
     rand::rng().fill_bytes(&mut part);
     std::fs::write(&path, part.repeat(mib)).unwrap();
     run(&bed.nodes[0], &format!("file push {} c/{name}", path.display()));
@@ -46,7 +47,8 @@ fn move_as_planned(bed: &Testbed, to: &Node, mib: u64) {
 
 fn plans(storage: &str, with_snapshot: impl Fn(&Node)) {
     let bed = Testbed::cluster(&Options { storage: storage.into(), ..Options::fake(2) }).unwrap();
-    let (node, other) = (&bed.nodes[0], &bed.nodes[1]);
+    let node = &bed.nodes[0];
+    let other = &bed.nodes[1];
     run(node, &format!("create c --empty --target {}", node.name));
     run(node, &format!("storage volume create default v --target {}", node.name));
     run(node, "storage volume attach default v c /data");

@@ -10,7 +10,8 @@ use basalt_tests::testbed::Testbed;
 use basalt_tests::{facility, require, wait};
 
 fn published(cli: &Cli, bed: &Testbed) {
-    let (home, other) = (&bed.nodes[2].name, &bed.nodes[1].name);
+    let home = &bed.nodes[2].name;
+    let other = &bed.nodes[1].name;
     cli.run(&["launch", "busybox", "origin", "--target", home]);
     cli.run(&["exec", "origin", "--", "sh", "-c", "echo kept > /kept; chown 5:6 /kept; chmod 4755 /kept"]);
     let error = cli.refused(&["publish", "origin", "--alias", "made"]);

@@ -23,13 +23,15 @@ fn library_features() {
     // Any of our clients provides the namespace and the directory for the script.
     let client = Cli::named(Client::Basalt, &bed, "pylxd").unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pylxd/walk.py");
-    let (python, script) = (python.display().to_string(), script.display().to_string());
+    let python = python.display().to_string();
+    let script = script.display().to_string();
     let image = bed.dir().join("busybox.tar.gz").display().to_string();
     let socket = follower.dir.join("unix.socket").display().to_string();
     let line = [&python, &script, &follower.url(), &socket, &secret, &image, &bed.nodes[2].name];
     let line: Vec<&str> = line.into_iter().map(String::as_str).collect();
     let output = client.tool(&line).output().unwrap();
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     let mut rows = Rows::of(Client::Pylxd);
     let mut count = 0;
     // The script prints `ok: FEATURE` or `failed: FEATURE` after the output of each feature.

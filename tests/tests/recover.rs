@@ -85,7 +85,8 @@ fn with_incus(node: &Node) {
 fn a_single_member_gets_everything_back() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     api.run("POST", "/1.0/projects", &json!({"name": "lab", "config": {"features.profiles": "true"}})).unwrap();
     let root = json!({"type": "disk", "path": "/", "pool": "default"});
     let web = json!({"name": "web", "config": {"limits.memory": "64MiB"}, "devices": {"root": root}});
@@ -145,7 +146,8 @@ fn a_single_member_gets_everything_back() {
 fn a_pool_in_a_place_of_its_own_is_taken_over() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let place = bed.dir().join("fast");
     let fast = json!({"name": "fast", "driver": "dir", "config": {"source": place}});
     api.run("POST", "/1.0/storage-pools", &fast).unwrap();

@@ -72,7 +72,9 @@ fn size(node: &Node, line: &str) -> u64 {
 fn reflinked_files_come_back_beyond_their_limit() {
     require!(facility::btrfs());
     let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::fake(1) });
-    let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
+    let dir = bed.dir().display();
     run(node, "create c --empty -d root,size=32MiB");
     run(node, "storage volume create default v size=32MiB");
     run(node, &format!("file push {large} c/large"));
@@ -152,7 +154,9 @@ fn reflinked_files_come_back_beyond_their_limit() {
 fn a_running_container_moves_by_increments_on_btrfs() {
     require!(facility::btrfs());
     let bed = Testbed::cluster(&Options { storage: "btrfs".into(), ..Options::fake(2) }).unwrap();
-    let (node, other, large) = (&bed.nodes[0], &bed.nodes[1], large_file(&bed));
+    let node = &bed.nodes[0];
+    let other = &bed.nodes[1];
+    let large = large_file(&bed);
     run(node, &format!("create c --empty --target {}", node.name));
     run(node, &format!("storage volume create default v size=32MiB --target {}", node.name));
     run(node, &format!("file push {large} c/large"));
@@ -188,7 +192,9 @@ fn a_running_container_moves_by_increments_on_btrfs() {
 /// A size below the content of a stopped instance is refused. An export by an earlier release can have one.
 fn lowered(storage: &str) {
     let (bed, _keys) = start(Options { storage: storage.into(), ..Options::fake(1) });
-    let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
+    let dir = bed.dir().display();
     run(node, "create c --empty -d root,size=64MiB");
     run(node, &format!("file push {large} c/large"));
     run(node, "backup run nas c");
@@ -250,7 +256,9 @@ fn a_lowered_size_is_raised_on_zfs() {
 fn a_backup_that_does_not_fit_prunes_and_blocks_no_other() {
     require!(facility::testbed());
     let (bed, keys) = start(Options::fake(1));
-    let (node, large, small) = (&bed.nodes[0], large_file(&bed), bed.dir().join("small"));
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
+    let small = bed.dir().join("small");
     std::fs::create_dir(&small).unwrap();
     // One part of the large file fits. The mount ends with the namespace of the node.
     let mut mount = node.inside(Path::new("mount"));
@@ -278,7 +286,8 @@ fn a_backup_that_does_not_fit_prunes_and_blocks_no_other() {
 fn volumes_of_one_name_have_their_own_backups() {
     require!(facility::testbed());
     let (bed, _keys) = start(Options::fake(2));
-    let (node, note) = (&bed.nodes[0], bed.dir().join("note"));
+    let node = &bed.nodes[0];
+    let note = bed.dir().join("note");
     let members = [bed.nodes[0].name.as_str(), bed.nodes[1].name.as_str()];
     for member in members {
         std::fs::write(&note, member).unwrap();
@@ -311,7 +320,9 @@ fn volumes_of_one_name_have_their_own_backups() {
 fn a_failed_evacuation_lists_what_has_happened_to_each_instance() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let (node, from, to) = (&bed.nodes[0], &bed.nodes[1].name, &bed.nodes[0].name);
+    let node = &bed.nodes[0];
+    let from = &bed.nodes[1].name;
+    let to = &bed.nodes[0].name;
     run(node, &format!("storage volume create default v --target {from}"));
     for (name, action) in [("alone", "migrate"), ("bound", "migrate"), ("fixed", "stop")] {
         run(node, &format!("create {name} --empty --target {from} -c cluster.evacuate={action}"));
@@ -357,7 +368,9 @@ fn schedules_run_in_restricted_projects() {
 /// The commands go to the last member, and the data is on the first.
 fn single_files(options: Options) {
     let (bed, _keys) = start(options);
-    let (owner, node, dir) = (&bed.nodes[0].name, bed.nodes.last().unwrap(), bed.dir().display());
+    let owner = &bed.nodes[0].name;
+    let node = bed.nodes.last().unwrap();
+    let dir = bed.dir().display();
     run(node, &format!("create c --empty --target {owner}"));
     run(node, &format!("storage volume create default v --target {owner}"));
     run(node, "storage volume attach default v c /srv/data");
@@ -469,7 +482,8 @@ fn export(node: &Node, dir: &Path) {
 fn a_writing_container_is_saved_with_its_volume() {
     require!(facility::containers());
     let (bed, keys) = start(Options::real(1));
-    let (node, dir) = (&bed.nodes[0], bed.dir().display());
+    let node = &bed.nodes[0];
+    let dir = bed.dir().display();
     migration::import_busybox(&bed).unwrap();
     run(node, "create busybox db -c backups.target=nas");
     for (volume, options) in [("data", "path=/srv"), ("cache", "path=/cache backup=false")] {
@@ -550,7 +564,8 @@ fn a_writing_container_is_saved_with_its_volume() {
 fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
     require!(facility::testbed());
     let (bed, _keys) = start(Options::fake(1));
-    let (node, large) = (&bed.nodes[0], large_file(&bed));
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
     run(node, "create db --empty -c backups.target=nas");
     run(node, &format!("file push {large} db/large"));
     for volume in ["a", "b"] {
@@ -558,7 +573,8 @@ fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
         run(node, &format!("storage volume file push {large} default {volume}/large"));
         run(node, &format!("storage volume attach default {volume} db /{volume}"));
     }
-    let (backups, timeout) = ("/1.0/backup-targets/nas/backups", Duration::from_secs(150));
+    let backups = "/1.0/backup-targets/nas/backups";
+    let timeout = Duration::from_secs(150);
     node.api().call("POST", backups, &serde_json::json!({"name": "db"})).unwrap();
     for step in 1..=3 {
         let is_reached = || Ok(std::fs::read_dir(bed.dir().join("safe/data"))?.count() >= step);
@@ -598,7 +614,8 @@ fn a_killed_backup_or_restore_of_a_group_is_complete_or_absent() {
 fn a_running_vm_is_saved_with_its_block_volume() {
     require!(facility::btrfs().or_else(facility::machines));
     let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::real(1) });
-    let (node, large) = (&bed.nodes[0], large_file(&bed));
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
     let with_disks = |script: &str| with_files(node, "*", &format!("[ $(stat -c %s $0) = {} ]; {script}", 24 * MIB));
     run(node, "create vm --empty --vm -c limits.memory=256MiB -c security.secureboot=false -d root,size=64MiB");
     run(node, "storage volume create default disk size=24MiB --type=block");

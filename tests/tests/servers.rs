@@ -115,7 +115,8 @@ fn change_letter(node: &Node, name: &str, script: &str) {
 fn instances(pair: &Pair, mode: &str) {
     let Pair { cli, .. } = pair;
     let node = pair.node();
-    let (source, copy) = (format!("other:{mode}"), format!("basalt:{mode}"));
+    let source = format!("other:{mode}");
+    let copy = format!("basalt:{mode}");
     cli.run(&["init", "other:busybox", &source, "-c", "user.a=b"]);
     pair.write(&source, "one");
     pair.snapshot(&source, "s0");
@@ -186,7 +187,8 @@ fn volumes(pair: &Pair, mode: &str) {
     }
     let run = |line: &str| pair.cli.run(&words(line));
     let ours = |line: &str| pair.node().basalt(&words(line)).unwrap();
-    let (data, disk) = (format!("data-{mode}"), format!("disk-{mode}"));
+    let data = format!("data-{mode}");
+    let disk = format!("disk-{mode}");
     run(&format!("create other:default {data} user.a=b"));
     std::fs::write(pair.there(&format!("custom/default_{data}/letter")), "dear all").unwrap();
     run(&format!("create other:default {disk} --type=block size=8MiB"));
@@ -246,7 +248,8 @@ fn lists_and_exports(pair: &Pair, own: &Cli) {
 /// Moves a container and a volume away and back with our client.
 fn with_own(pair: &Pair, own: &Cli, mode: &str) {
     let run = |line: &str| own.run(&line.split(' ').chain(["--mode", mode]).collect::<Vec<_>>());
-    let (source, node) = (format!("other:own-{mode}"), pair.node());
+    let source = format!("other:own-{mode}");
+    let node = pair.node();
     pair.cli.run(&["profile", "device", "set", "other:default", "root", "size=1GiB"]);
     pair.cli.run(&["init", "other:busybox", &source]);
     pair.write(&source, "one");

@@ -66,7 +66,8 @@ fn start(client: Client) -> (Rows, Bed) {
     let bed = Cli::cluster().unwrap();
     let rows = Rows::on(client, &bed);
     let cli = Cli::connect(client, &bed).unwrap();
-    let (leader, follower) = (bed.leader().unwrap().name.clone(), bed.follower().unwrap().name.clone());
+    let leader = bed.leader().unwrap().name.clone();
+    let follower = bed.follower().unwrap().name.clone();
     let home = bed.nodes.iter().find(|n| n.name != leader && n.name != follower).unwrap().name.clone();
     cli.run(&["launch", "busybox", "c1", "--target", &home]);
     let bed = Bed { cli, bed, home };

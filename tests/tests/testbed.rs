@@ -83,7 +83,9 @@ fn mounts_of_the_host_reach_the_nodes() {
 fn a_dropped_testbed_leaves_nothing() {
     require!(missing());
     let bed = Testbed::unstarted(&Options::fake(2)).unwrap();
-    let (prefix, dir, holder) = (bed.prefix().to_owned(), bed.dir().to_owned(), bed.nodes[0].holder());
+    let prefix = bed.prefix().to_owned();
+    let dir = bed.dir().to_owned();
+    let holder = bed.nodes[0].holder();
     assert!(namespaces(&prefix) > 0 && dir.exists() && host::alive(holder));
     drop(bed);
     assert_eq!(namespaces(&prefix), 0);
@@ -209,7 +211,8 @@ fn ovn_runs_in_the_testbed() {
     let central = bed.central().unwrap();
     central.nbctl(&["ls-add", "ls"]).unwrap();
     for (number, node) in (1..).zip(&bed.nodes) {
-        let (mac, port) = (format!("00:00:00:00:00:0{number}"), format!("w{number}"));
+        let mac = format!("00:00:00:00:00:0{number}");
+        let port = format!("w{number}");
         central.nbctl(&["lsp-add", "ls", &port, "--", "lsp-set-addresses", &port, &mac]).unwrap();
         node.switch().unwrap().identify().unwrap();
         wait::until_true("the integration bridge", TIMEOUT, || {
@@ -264,7 +267,8 @@ fn the_init_of_the_images_shuts_down_cleanly_and_at_once() {
         std::fs::write(root.join(path), content).unwrap();
     }
     // In a PID namespace, reboot(2) ends init with one of these signals.
-    let (off, reboot) = (Signal::SIGINT, Signal::SIGHUP);
+    let off = Signal::SIGINT;
+    let reboot = Signal::SIGHUP;
     let signals = [("USR1", off), ("USR2", off), ("PWR", off), ("TERM", reboot), ("INT", reboot)];
     let times = signals.map(|(signal, end)| {
         let mut init = Command::new("unshare");

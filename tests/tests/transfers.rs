@@ -126,7 +126,8 @@ fn either_end_may_die() {
         fill(&source, &mut random);
         let copy = |refresh: bool| json!({"name": "b", "source": {"type": "copy", "source": "a", "refresh": refresh}});
         let nodes = [one, two];
-        let (path, progress) = (format!("/1.0/instances?target={}", two.name), "create_instance_progress");
+        let path = format!("/1.0/instances?target={}", two.name);
+        let progress = "create_instance_progress";
         let step = Step { name: "copy", path, body: copy(false), progress, nodes };
         step.run(&api, fault, || assert!(census::of(two).unwrap().volumes.is_empty(), "there is nothing of it yet"));
         let b = census::of(two).unwrap().volumes.pop_first().unwrap();
@@ -134,7 +135,8 @@ fn either_end_may_die() {
         assert!(before == tree(&source), "copy, {fault:?}");
 
         fill(&source, &mut random);
-        let (path, progress) = ("/1.0/instances".to_owned(), "fs_progress");
+        let path = "/1.0/instances".to_owned();
+        let progress = "fs_progress";
         let step = Step { name: "refresh", path, body: copy(true), progress, nodes };
         step.run(&api, fault, || assert!(tree(&root(two, &b).unwrap()) == before, "it is as it was"));
         let refreshed = tree(&root(two, &b).unwrap());

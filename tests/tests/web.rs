@@ -26,7 +26,8 @@ fn walk(variables: &[(&str, &str)]) {
     let authority = Authority::new(directory.path()).unwrap();
     let arguments = vec!["--image-ca-file".to_owned(), authority.file.display().to_string()];
     let bed = Testbed::cluster(&Options { host_link: true, arguments, ..Options::real(3) }).unwrap();
-    let (url, fabric) = (bed.nodes[0].url(), &bed.fabric);
+    let url = bed.nodes[0].url();
+    let fabric = &bed.fabric;
     let redirect = format!("{url}/oidc/callback");
     let provider = Provider::start(&authority, &fabric.netns(), fabric.gateway().into(), &redirect).unwrap();
     let config = json!({

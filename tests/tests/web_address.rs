@@ -18,7 +18,8 @@ const PAGE: &str = include_str!("../../node/docs/web-address.md");
 
 /// Runs `curl` on the testbed's network, trusting only `authority`. Returns the response and the trace of the handshake.
 fn curl(bed: &Testbed, authority: &Path, arguments: &[&str]) -> Result<String> {
-    let (netns, authority) = (bed.fabric.netns(), authority.to_str().unwrap());
+    let netns = bed.fabric.netns();
+    let authority = authority.to_str().unwrap();
     let options = ["--silent", "--show-error", "--noproxy", "*", "--max-time", "10", "--cacert", authority];
     host::run(&[&["ip", "netns", "exec", &netns, "curl"], &options[..], arguments].concat())
 }
@@ -36,8 +37,10 @@ fn issue(bed: &Testbed, authority: &Authority, address: std::net::Ipv4Addr) -> [
 fn browsers_get_the_uploaded_certificate_and_no_request_for_theirs() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
-    let (node, authority) = (&bed.nodes[0], Authority::new(bed.dir()).unwrap());
-    let (web, api) = (format!("https://{}", node.address), node.url());
+    let node = &bed.nodes[0];
+    let authority = Authority::new(bed.dir()).unwrap();
+    let web = format!("https://{}", node.address);
+    let api = node.url();
     let trace = |url: &str| curl(&bed, &authority.file, &["--insecure", "--verbose", "--stderr", "-", url]);
 
     let taken = node.basalt(&["config", "set", "core.web_address=:8444"]).unwrap_err().to_string();
@@ -139,9 +142,11 @@ fn acme_issues_and_renews_the_certificate_through_any_member() {
     let authority = Authority::new(files.path()).unwrap();
     let arguments = vec!["--image-ca-file".into(), authority.file.display().to_string()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::fake(3) }).unwrap();
-    let (leader, front) = (bed.leader().unwrap(), bed.follower().unwrap());
+    let leader = bed.leader().unwrap();
+    let front = bed.follower().unwrap();
     let _servers = pebble(&bed, &authority, front);
-    let (pebble, root) = (bed.fabric.gateway(), files.path().join("root.pem"));
+    let pebble = bed.fabric.gateway();
+    let root = files.path().join("root.pem");
     let download = || curl(&bed, &authority.file, &[&format!("https://{pebble}:15000/roots/0")]).map(Some);
     std::fs::write(&root, wait::until("Pebble answers", TIMEOUT, download).unwrap()).unwrap();
     let set = |node: &Node, pair: &str| node.basalt(&["config", "set", pair]).map(drop).unwrap();
@@ -158,7 +163,8 @@ fn acme_issues_and_renews_the_certificate_through_any_member() {
     set(front, "core.web_address=:443");
     set(front, "acme.email=admin@example.org");
     let presented = |node: &Node| {
-        let (resolve, url) = (format!("{DOMAIN}:443:{}", node.address), format!("https://{DOMAIN}/1.0"));
+        let resolve = format!("{DOMAIN}:443:{}", node.address);
+        let url = format!("https://{DOMAIN}/1.0");
         curl(&bed, &root, &["--resolve", &resolve, "--output", "/dev/null", "--write-out", "%{certs}", &url])
     };
     let first = wait::until("the certificate is served", TIMEOUT, || presented(front).map(Some)).unwrap();

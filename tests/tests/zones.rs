@@ -66,7 +66,8 @@ fn only_peers_can_transfer_zones() {
     require!(missing());
     let bed = Testbed::cluster(&Options::fake(3)).unwrap();
     let [first, second, third] = &bed.nodes[..] else { panic!("three nodes") };
-    let (at, also) = (listen(first), listen(second));
+    let at = listen(first);
+    let also = listen(second);
     let peer = third.api_address().rsplit_once(':').unwrap().0.to_owned();
     let zone = json!({"name": "lab.example", "config": {
         "dns.nameservers": "ns1.example.org.,ns2.example.org.", "peers.third.address": peer, "peers.any.key": SECRET}});

@@ -112,7 +112,8 @@ impl Log {
 
     /// Queues a record.
     fn append(&self, record: Record) {
-        let (view, me) = (self.tasks.view(), self.tasks.cluster.standing().me);
+        let view = self.tasks.view();
+        let me = self.tasks.cluster.standing().me;
         let quota = quota::refused_by(&record);
         for record in std::iter::once(record).chain(quota) {
             let record = complete(record, &view, me);
@@ -125,7 +126,8 @@ impl Log {
     async fn run(self: Arc<Self>, health: watch::Sender<Health>) {
         let mut ticks = tokio::time::interval_at(Instant::now() + PERIOD, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut summed, mut traffic) = (Instant::now(), quota::Traffic::default());
+        let mut summed = Instant::now();
+        let mut traffic = quota::Traffic::default();
         loop {
             // All arms are cancel-safe.
             tokio::select! {
@@ -179,7 +181,8 @@ impl Log {
     /// Moves the queue into the files. Blocks.
     pub(crate) fn write(&self) -> io::Result<()> {
         let mut writer = lock(&self.writer);
-        let (standing, view) = (self.tasks.cluster.standing(), self.tasks.view());
+        let standing = self.tasks.cluster.standing();
+        let view = self.tasks.view();
         let is_current = view.initialised() && !standing.stale && standing.applied.0 >= standing.last_log;
         writer.resize(keys::cluster::AUDIT_SIZE.of(&view.config), is_current)?;
         writer.write()?;

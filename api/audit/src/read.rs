@@ -46,7 +46,8 @@ impl Log {
     /// # Errors
     /// The files cannot be read.
     pub async fn read(self: &Arc<Self>, query: Query, cursor: &Cursor) -> Result<Part, Error> {
-        let (log, until) = (self.clone(), Instant::now() + BUDGET);
+        let log = self.clone();
+        let until = Instant::now() + BUDGET;
         let before = cursor.of(self.tasks.cluster.standing().me);
         let scanned = async {
             let turn = self.readers.clone().acquire_owned().await;

@@ -131,9 +131,11 @@ impl Writer {
             self.open = None;
             return Ok(false);
         }
-        let (mut lines, mut count) = (Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut count = 0;
         for (member, record) in &mut self.unwritten {
-            let (before, offset) = (lines.len(), open.len + lines.len() as u64);
+            let before = lines.len();
+            let offset = open.len + lines.len() as u64;
             record.id = format!("{}-{}", member.0, open.start + offset);
             serde_json::to_writer(&mut lines, record)?;
             lines.push(b'\n');

@@ -23,7 +23,9 @@ pub(crate) struct Health {
 
 pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Health>) {
     while health.changed().await.is_ok() {
-        let (view, me, now) = (tasks.view(), tasks.cluster.standing().me, clock::now());
+        let view = tasks.view();
+        let me = tasks.cluster.standing().me;
+        let now = clock::now();
         let Some(member) = view.members.get(&me) else { continue };
         let entity = format!("/1.0/cluster/members/{}", member.name);
         let cause = |(kind, why)| (Cause { kind, project: None, entity: entity.clone(), node: Some(me) }, why);

@@ -57,7 +57,8 @@ impl Authenticator {
         if store == Store::Cluster {
             return propose(service, command).await;
         }
-        let (view, mut memory) = (service.latest(), self.memory());
+        let view = service.latest();
+        let mut memory = self.memory();
         for command in [LoginCommand::DropExpired { at: clock::now() }, command] {
             AccessCommand::Login(command).apply(&mut memory.access, &*view)?;
         }

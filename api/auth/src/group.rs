@@ -72,7 +72,8 @@ pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
 
 pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let name = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let (description, permissions) = (body.description, parse(&call, &body.permissions)?);
+    let description = body.description;
+    let permissions = parse(&call, &body.permissions)?;
     let location = url(&name);
     let add = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
     call.propose(Command::Access(add)).await?;

@@ -35,7 +35,8 @@ fn kind(method: Method, certificate: Option<&Certificate>, record: Option<&Ident
 
 /// Converts an identity, without any secret.
 pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
-    let (record, certificate) = (view.access.identities.get(id), certificate(view, id));
+    let record = view.access.identities.get(id);
+    let certificate = certificate(view, id);
     let mut shown = wire::Identity {
         authentication_method: id.method.as_str().into(),
         kind: kind(id.method, certificate, record).into(),
@@ -106,7 +107,8 @@ pub async fn update(call: Call, method: Method, name: String, body: wire::Identi
             "a metrics certificate has none: change its type with `basalt trust edit`",
         ));
     }
-    let (location, disabled) = (url(&id), body.disabled.unwrap_or(shown.disabled));
+    let location = url(&id);
+    let disabled = body.disabled.unwrap_or(shown.disabled);
     let command = match record {
         // The caller's right to change the identity was checked against this generation.
         Some(record) => AccessCommand::UpdateIdentity { id, expect: Some(record.generation), groups, disabled },

@@ -55,7 +55,8 @@ pub async fn identify(
     remote: SocketAddr,
 ) -> Result<Identity, Error> {
     let found = look_up(service, |view| auth.find(view, |logins| logins.open.get(&presented.id).cloned())).await?;
-    let (view, now) = (service.latest(), clock::now());
+    let view = service.latest();
+    let now = clock::now();
     let valid = |(_, login): &(Store, Login)| {
         let second = match presented.second {
             Second::Proof(proof) => hash_secret(proof) == login.proof_hash,
@@ -106,7 +107,8 @@ fn is_own(call: &Call, login: &Login) -> bool {
 
 /// Lists the caller's logins, oldest first; with `all`, also those of the identities that it manages.
 pub fn list(call: &Call, auth: &Authenticator, all: bool, current: Option<LoginId>) -> Vec<(String, wire::Login)> {
-    let (stores, now) = (auth.stores(&call.view), clock::now());
+    let stores = auth.stores(&call.view);
+    let now = clock::now();
     let listed = |login: &Login| is_own(call, login) || all && reach::manages(call, &login.identity);
     let open = stores.iter().flat_map(|(_, logins)| logins.open.iter());
     let mut found: Vec<_> = open.filter(|(_, login)| now < login.expires_at && listed(login)).collect();

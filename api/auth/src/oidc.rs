@@ -97,7 +97,8 @@ impl Oidc {
         state: &str,
         code: Result<&str, Error>,
     ) -> Result<String, Error> {
-        let (flow, caches) = (Flow::resume(&service.latest(), cookie, state)?, self.caches(service)?);
+        let flow = Flow::resume(&service.latest(), cookie, state)?;
+        let caches = self.caches(service)?;
         let account = caches.codes.spend(flow.account(&caches.provider, code?)).await?;
         let id = record(service, &caches.provider.settings.issuer, &account).await?;
         crate::link::for_provider(service, id).await
@@ -117,10 +118,12 @@ fn id(issuer: &str, subject: &str) -> IdentityId {
 
 /// Writes the record of an identity if it is missing or differs.
 async fn record(service: &Service, issuer: &str, account: &Account) -> Result<IdentityId, Error> {
-    let (id, view) = (id(issuer, &account.subject), service.latest());
+    let id = id(issuer, &account.subject);
+    let view = service.latest();
     let known = view.access.identities.get(&id);
     let name = account.name.as_ref().or(known.map(|known| &known.name)).unwrap_or(&account.subject).clone();
-    let (subject, provider_groups) = (account.subject.clone(), account.groups.clone());
+    let subject = account.subject.clone();
+    let provider_groups = account.groups.clone();
     let oidc = identity::Oidc { issuer: issuer.to_owned(), subject, provider_groups };
     if known.is_none_or(|known| known.name != name || known.credential != Credential::Oidc(oidc.clone())) {
         let command = AccessCommand::SeenAtProvider { id: id.id.clone(), name, oidc, at: clock::now() };

@@ -31,7 +31,8 @@ pub(crate) fn parse(call: &Call, given: &wire::Permission) -> Result<Permission,
     let Some(role) = Permission::roles(project.as_ref()).into_iter().find(|role| role.as_str() == given.entitlement)
     else {
         let [server, project] = [Role::ON_SERVER, Role::ON_PROJECT].map(|roles| roles.map(Role::as_str).join(", "));
-        let (role, kind) = (&given.entitlement, &given.entity_type);
+        let role = &given.entitlement;
+        let kind = &given.entity_type;
         return Err(invalid(format!(
             "a {kind} has no role {role:?}: the server has {server}; a project has {project}"
         )));

@@ -37,7 +37,8 @@ pub async fn get(call: Call, name: String) -> Shown<wire::ProviderGroup> {
 }
 
 pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
-    let (location, groups) = (url(&body.name), reach::groups(&call, &body.groups)?);
+    let location = url(&body.name);
+    let groups = reach::groups(&call, &body.groups)?;
     let add = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
     call.propose(Command::Access(add)).await?;
     call.happened("identity-provider-group-created", location.clone(), None);
@@ -56,7 +57,8 @@ pub async fn patch(call: Call, name: String, body: wire::ProviderGroup) -> Outco
 async fn update(call: &Call, name: String, groups: BTreeSet<AuthGroupName>) -> Outcome {
     let present = find(call, &name)?;
     call.check_tag(|| etag::of(&present.groups))?;
-    let (location, expect) = (url(&name), Expect::Present(call.bound_to(present.generation)));
+    let location = url(&name);
+    let expect = Expect::Present(call.bound_to(present.generation));
     call.propose(Command::Access(AccessCommand::PutProviderGroup { name, expect, groups })).await?;
     call.happened("identity-provider-group-updated", location, None);
     outcome::done()

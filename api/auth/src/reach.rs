@@ -68,7 +68,8 @@ pub(crate) fn find_among(
     text: &str,
     reached: impl Fn(&IdentityId) -> bool,
 ) -> Result<IdentityId, Error> {
-    let (all, exact) = (all(&call.view), IdentityId::new(method, text));
+    let all = all(&call.view);
+    let exact = IdentityId::new(method, text);
     // An id takes precedence, even if it is out of reach: users of a provider can choose their names.
     let by_id = all.contains(&exact);
     let named = |id: &IdentityId| id.method == method && name(&call.view, id) == text;

@@ -34,7 +34,8 @@ const MAX_SUBNETS: usize = 64;
 pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
     check_name(&body.name)?;
     let caller = maker(&call)?;
-    let (groups, expires_at) = (groups(&call, &caller, &body.groups)?, expiry(&call, &body.expiry)?);
+    let groups = groups(&call, &caller, &body.groups)?;
+    let expires_at = expiry(&call, &body.expiry)?;
     // Counted from the first maker, so that tokens cannot multiply.
     let first = makers(&call.view, &caller).last();
     let made = |id: &&IdentityId| id.method == Method::Bearer && makers(&call.view, id).last() == first;
@@ -55,7 +56,9 @@ pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
         expires_at: clock::text(expires_at),
     };
     let url = format!("/1.0/auth/identities/{id}");
-    let (created_at, generation, credential) = (clock::now(), Generation(1), Credential::Bearer(bearer));
+    let created_at = clock::now();
+    let generation = Generation(1);
+    let credential = Credential::Bearer(bearer);
     let record = Identity { id, name: body.name, groups, disabled: false, created_at, generation, credential };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(record)))).await?;
     call.happened("identity-created", url, None);

@@ -176,7 +176,8 @@ impl Conf {
     pub(crate) fn save(&self, remotes: &Remotes) -> Result<()> {
         let directory = self.directory()?;
         std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-        let (path, new) = (directory.join(REMOTES), directory.join(format!("{REMOTES}.new")));
+        let path = directory.join(REMOTES);
+        let new = directory.join(format!("{REMOTES}.new"));
         std::fs::write(&new, toml::to_string(remotes)?).with_context(|| format!("cannot write {}", new.display()))?;
         std::fs::rename(&new, &path).with_context(|| format!("cannot write {}", path.display()))
     }

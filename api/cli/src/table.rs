@@ -269,7 +269,8 @@ mod tests {
     fn headings_can_be_left_out_or_added() {
         let table = table();
         assert!(table.headed_csv().starts_with("NAME,IPV4\nweb,"));
-        let (boxed, compact) = (table.clone().bare().boxed(), table.bare().compact());
+        let boxed = table.clone().bare().boxed();
+        let compact = table.bare().compact();
         assert!(!boxed.contains("NAME") && boxed.lines().next().is_some_and(|line| line.starts_with('+')), "{boxed}");
         assert!(compact.starts_with("web "), "{compact}");
     }

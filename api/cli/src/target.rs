@@ -163,7 +163,9 @@ fn chosen(rule: Names, all: &[usize], words: &[String]) -> Vec<usize> {
 
 /// The command, and the places of its arguments that are not options.
 fn arguments(program: &Command, words: &[String]) -> (String, Vec<usize>) {
-    let (mut command, mut path, mut arguments) = (program, Vec::new(), Vec::new());
+    let mut command = program;
+    let mut path = Vec::new();
+    let mut arguments = Vec::new();
     let mut at = 1;
     while let Some(word) = words.get(at) {
         if word == "--" {

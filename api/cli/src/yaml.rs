@@ -20,7 +20,8 @@ type Names = &'static [&'static str];
 
 /// Reads an object. `shown` is the complete object as `show` prints it: its other fields are read-only.
 pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> {
-    let (text, trail) = (without_empty_documents(text), Trail::default());
+    let text = without_empty_documents(text);
+    let trail = Trail::default();
     let options = serde_saphyr::options! { coerce_quoted_scalars: true };
     let object = serde_saphyr::with_deserializer_from_str_with_options(text, options, |inner| {
         T::deserialize(Node { inner, place: Place { trail: &trail, shown } })

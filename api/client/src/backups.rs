@@ -116,7 +116,8 @@ impl Client {
     pub async fn upload_with_volumes(
         &self,
         to: Path,
-        (instance, volumes): (&ExportedFile, &[ExportedFile]),
+        instance: &ExportedFile,
+        volumes: &[ExportedFile],
         names: (Option<&str>, Option<&str>),
         progress: Progress,
     ) -> Result<Operation> {
@@ -125,7 +126,8 @@ impl Client {
             let why = "the server cannot import volumes with an instance: use --without-volumes";
             return Err(Error::Invalid(why.into()));
         }
-        let (mut body, mut lengths) = (Builder::new(), Vec::new());
+        let mut body = Builder::new();
+        let mut lengths = Vec::new();
         for ExportedFile { path, head, rest } in [instance].into_iter().chain(volumes) {
             body = body.part(path, Some(0..*head))?;
             lengths.push(format!("{head}:{rest}"));

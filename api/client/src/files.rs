@@ -192,7 +192,9 @@ impl Client {
         let response = self.transport.streamed(call).await?;
         let number =
             |name: &str, radix| header(&response.headers, name).and_then(|v| u32::from_str_radix(v, radix).ok());
-        let (uid, gid, mode) = (number("uid", 10), number("gid", 10), number("mode", 8));
+        let uid = number("uid", 10);
+        let gid = number("gid", 10);
+        let mode = number("mode", 8);
         let (Some(uid), Some(gid), Some(mode)) = (uid, gid, mode) else {
             return Err(Error::protocol(doing, "the attributes of the file are missing"));
         };
@@ -221,7 +223,8 @@ impl Client {
         let mut call = self.call(Method::POST, path(tree, file)).deadline(TRANSFER);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static(source.kind()));
         let mode = attributes.mode.map(|mode| format!("{mode:04o}"));
-        let (uid, gid) = (attributes.uid.map(|v| v.to_string()), attributes.gid.map(|v| v.to_string()));
+        let uid = attributes.uid.map(|v| v.to_string());
+        let gid = attributes.gid.map(|v| v.to_string());
         for (name, value) in [("x-incus-mode", mode), ("x-incus-uid", uid), ("x-incus-gid", gid)] {
             let value = value.map(|v| HeaderValue::from_str(&v).expect("digits are valid in a header"));
             if let Some(value) = value {

@@ -53,7 +53,8 @@ impl Identity {
 
     /// Loads `client.crt` and `client.key` from `directory`, and creates them if they do not exist.
     pub fn load_or_generate(directory: &Path, name: &str) -> Result<Self> {
-        let (certificate, key) = (directory.join(CERTIFICATE), directory.join(KEY));
+        let certificate = directory.join(CERTIFICATE);
+        let key = directory.join(KEY);
         match read(&certificate) {
             Ok(pem) => Self::from_pem(&pem, &read(&key).map_err(|e| at("read", &key, e))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -148,7 +148,8 @@ impl Client {
         let response = self.transport.streamed(call).await?;
         let text = |name| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
         let length = text(CONTENT_LENGTH).parse().unwrap_or(0);
-        let (kind, disposition) = (text(CONTENT_TYPE), text(CONTENT_DISPOSITION));
+        let kind = text(CONTENT_TYPE);
+        let disposition = text(CONTENT_DISPOSITION);
         let (chunks, connection) = chunks(response, length, doing.clone(), progress);
         let files = if kind.starts_with("multipart/") {
             let reader = multipart::Reader::new(chunks, &kind, |why| Error::protocol(doing.clone(), why))?;

@@ -95,7 +95,8 @@ impl Client {
     pub async fn run<I: AsyncRead + Unpin>(&self, name: &str, command: &[&str], input: I) -> Result<Output> {
         let command = command.iter().map(|&word| word.to_owned()).collect();
         let session = self.exec(name, &Exec { command, ..Exec::default() }).await?;
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let (_keep, control) = mpsc::channel(1);
         let ended = session.run(input, &mut stdout, &mut stderr, control).await?;
         Ok(Output { code: exit_code(&ended)?, stdout, stderr })

@@ -53,7 +53,8 @@ impl Client {
 /// Passes on all messages in both directions, and that one side has gone: Incus waits for that. The operations know how it
 /// went.
 async fn join(near: WebSocket, far: WebSocket) {
-    let ((to_near, from_near), (to_far, from_far)) = (near.split(), far.split());
+    let (to_near, from_near) = near.split();
+    let (to_far, from_far) = far.split();
     // After an error, `forward` would not close the other side.
     let from_near = from_near.take_while(|message| ready(message.is_ok()));
     let from_far = from_far.take_while(|message| ready(message.is_ok()));

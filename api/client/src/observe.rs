@@ -42,7 +42,8 @@ pub(crate) struct Watch<'a> {
 
 impl<'a> Watch<'a> {
     pub(crate) fn start(observer: &'a dyn Observer, method: &Method, path: &str) -> Self {
-        let (method, path) = (method.clone(), without_secrets(path));
+        let method = method.clone();
+        let path = without_secrets(path);
         Self { observer, method, path, began: Instant::now(), answered: None }
     }
 

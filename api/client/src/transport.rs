@@ -172,7 +172,8 @@ impl Transport {
 
     /// Sends `call` and reads the complete response of any status within the deadline.
     pub(crate) async fn buffered(&self, mut call: Call) -> Result<Raw> {
-        let (doing, deadline) = (call.doing(), call.deadline);
+        let doing = call.doing();
+        let deadline = call.deadline;
         let work = async {
             let (response, connection) = self.send(&mut call).await?;
             let (head, body) = response.into_parts();
@@ -187,7 +188,8 @@ impl Transport {
     /// Sends `call` and returns when the headers of the response have arrived, within the deadline. An error status is
     /// returned as an error, with the text of its body.
     pub(crate) async fn streamed(&self, mut call: Call) -> Result<StreamedResponse> {
-        let (doing, deadline) = (call.doing(), call.deadline);
+        let doing = call.doing();
+        let deadline = call.deadline;
         let sent = tokio::time::timeout(deadline, self.send(&mut call)).await;
         let (response, connection) =
             sent.unwrap_or_else(|_| Err(Error::Deadline { doing: doing.clone(), after: deadline }))?;

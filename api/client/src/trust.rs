@@ -43,7 +43,8 @@ impl Client {
     pub async fn redeem_trust_token(&self, text: &str) -> Result<()> {
         let text = basalt_text::trimmed(text);
         // Servers of LXD know it as a password.
-        let (trust_token, password) = (text.to_owned(), text.to_owned());
+        let trust_token = text.to_owned();
+        let password = text.to_owned();
         let wanted = Post { kind: "client".to_owned(), trust_token, password, ..Post::default() };
         self.apply(Method::POST, certificates(), Some(&wanted)).await
     }

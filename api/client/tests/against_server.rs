@@ -151,7 +151,8 @@ async fn websocket(
     if program == "late" {
         return failed(403, "not authorized");
     }
-    let (program, name) = (program.to_owned(), socket.to_owned());
+    let program = program.to_owned();
+    let name = socket.to_owned();
     upgrade.on_upgrade(move |socket| async move {
         match (program.as_str(), name.as_str()) {
             (_, "control") => control(server, socket).await,
@@ -265,7 +266,8 @@ async fn upload(State(server): State<Server>, request: axum::extract::Request) -
         return failed(403, "Certificate is restricted");
     }
     let (head, body) = request.into_parts();
-    let (headers, body) = (head.headers, axum::body::to_bytes(body, usize::MAX).await.unwrap());
+    let headers = head.headers;
+    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
     if body.windows(6).any(|w| w == b"refuse") {
         return failed(400, "metadata.yaml: missing");
     }
@@ -455,7 +457,8 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
         path
     };
     let root: Vec<u8> = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
-    let (metadata, rootfs) = (write("meta.tar.xz", b"metadata"), write("root.squashfs", &root));
+    let metadata = write("meta.tar.xz", b"metadata");
+    let rootfs = write("root.squashfs", &root);
     let source = ImageSource::Split { metadata: metadata.clone(), rootfs: rootfs.clone(), disk: false };
     let properties = BTreeMap::from([("os".to_owned(), "Debian & co".to_owned())]);
     let wanted = ImageUpload { source, public: true, properties };

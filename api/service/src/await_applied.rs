@@ -188,7 +188,8 @@ impl Call {
     /// Waits until `version`, which changed `networks`, is applied everywhere. The error has the reasons of all
     /// failures.
     async fn networks_follow(&self, version: Version, networks: &BTreeSet<NetworkKey>) -> Result<Late, String> {
-        let (mut failures, mut late) = (Vec::new(), Late::default());
+        let mut failures = Vec::new();
+        let mut late = Late::default();
         for part in [HostPart::Networks, HostPart::Northbound] {
             let concerned = self.concerned(part, networks);
             if concerned.is_empty() {
@@ -232,13 +233,15 @@ impl Call {
         version: Version,
         follows: impl Fn(&Member) -> bool,
     ) -> (Vec<(NodeId, Errors)>, Late) {
-        let (me, view) = (self.me(), self.latest());
+        let me = self.me();
+        let view = self.latest();
         let concerned = view.members.values().filter(|member| follows(member) && self.can_ask(member));
         let (online, offline): (Vec<&Member>, Vec<&Member>) =
             concerned.partition(|member| member.id == me || view.online(member.id));
         let asked = online.iter().map(|member| self.follows(member.id, part, version));
         let answers = join_all(asked).await;
-        let (mut errors, mut late) = (Vec::new(), Late::default());
+        let mut errors = Vec::new();
+        let mut late = Late::default();
         offline.into_iter().for_each(|member| late.add(member, "offline"));
         for (member, answer) in online.into_iter().zip(answers) {
             match answer {
@@ -276,7 +279,8 @@ impl Call {
                 }
             }
         };
-        let (mut errors, mut late) = (Vec::new(), Late::default());
+        let mut errors = Vec::new();
+        let mut late = Late::default();
         match timeout(LIMIT, answered).await {
             Ok((member, Ok(found))) => errors.push((member.id, found)),
             Ok((member, Err(why))) => late.add(member, &why),

@@ -178,7 +178,8 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
     left_out.extend(without_memory(&call.view, &owner, options.alone));
     let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
     let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
-    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
+    let id = SnapshotId(uuid::Uuid::now_v7());
+    let at = clock::now();
     let wanted = |name| {
         let volume = owner.id();
         Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at })
@@ -219,8 +220,10 @@ fn without_memory(view: &StateView, owner: &Owner, alone: bool) -> Option<String
 /// is gone.
 fn attached(view: &StateView, root: VolumeId, id: SnapshotId) -> Option<Vec<AttachedVolume>> {
     let described = view.group_volumes(root, id).iter().map(|part| {
-        let (volume, backup) = (view.volumes.get(&part.volume)?, view.backups.get(&part.key())?);
-        let (pool, name) = (volume.pool.to_string(), volume.name.to_string());
+        let volume = view.volumes.get(&part.volume)?;
+        let backup = view.backups.get(&part.key())?;
+        let pool = volume.pool.to_string();
+        let name = volume.name.to_string();
         Some(AttachedVolume { id: backup.name.to_string(), pool, name, devices: part.devices.clone() })
     });
     described.collect()

@@ -133,7 +133,8 @@ fn is_complete(call: &Call, backup_target: &BackupTarget) -> Result<(), Error> {
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     let backup_target = find(&call, &name)?;
-    let (description, config) = (body.description.unwrap_or_default(), body.config.unwrap_or_default());
+    let description = body.description.unwrap_or_default();
+    let config = body.config.unwrap_or_default();
     update(&call, &backup_target, description, config).await
 }
 

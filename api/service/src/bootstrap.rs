@@ -17,7 +17,8 @@ const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2
 /// Returns the state of a new cluster, without its member.
 pub fn state(present: &StateView) -> StateView {
     let mut state = ClusterState::default();
-    let (project, profile) = (ProjectName::default_project(), ProfileName::default_profile());
+    let project = ProjectName::default_project();
+    let profile = ProfileName::default_profile();
     let generation = Generation(1);
     state.projects.insert(
         project.clone(),

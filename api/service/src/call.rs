@@ -236,7 +236,8 @@ impl Call {
 
     /// Requests a state of an instance, and returns the number of the request. A guest that has to stop is killed.
     pub(crate) async fn force_run(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
-        let (stop, at) = (StopMode { force: true, timeout_secs: None }, clock::now());
+        let stop = StopMode { force: true, timeout_secs: None };
+        let at = clock::now();
         self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
         Ok(self.latest().instances.get(&id).map_or(0, |instance| instance.run.request))
     }

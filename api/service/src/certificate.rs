@@ -176,7 +176,8 @@ async fn invite(call: Call, body: wire::Post) -> Outcome {
     if body.name.is_empty() {
         return Err(Error::invalid("name", "is missing"));
     }
-    let (kind, projects) = (kind(&body.kind)?, projects(&call, &body.projects)?);
+    let kind = kind(&body.kind)?;
+    let projects = projects(&call, &body.projects)?;
     let grant = Grant::Trust { name: body.name, kind, restricted: body.restricted, projects };
     let (made, secret) = add_token(&call, grant).await?;
     outcome::started(&token_operation::token_operation(&call, &made, Some(&secret)))

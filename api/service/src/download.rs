@@ -74,8 +74,10 @@ impl Downloads {
         let (sender, stage) = watch::channel(Stage::Running(String::new()));
         let download = Arc::new(Download { stage, cancel: CancellationToken::new() });
         running.insert(key, Arc::downgrade(&download));
-        let (cancel, remotes) = (download.cancel.clone(), remotes.clone());
-        let (wanted, offer) = (wanted.clone(), offer.clone());
+        let cancel = download.cancel.clone();
+        let remotes = remotes.clone();
+        let wanted = wanted.clone();
+        let offer = offer.clone();
         spawner.spawn("image download", async move {
             let notify = |text: String| drop(sender.send_replace(Stage::Running(text)));
             let done = tokio::select! {

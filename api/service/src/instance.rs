@@ -78,7 +78,8 @@ pub async fn put(mut call: Call, name: String, body: Put) -> Outcome {
         return restore::restore(&call, &instance, snapshot, body.stateful.unwrap_or_default()).await;
     }
     call.require(Need::Edit, &instance.project)?;
-    let (mut given, mut devices) = (body.config.unwrap_or_default(), body.devices.unwrap_or_default());
+    let mut given = body.config.unwrap_or_default();
+    let mut devices = body.devices.unwrap_or_default();
     let warning = volatile::leave_out(&call, &instance, &mut given, &mut devices)?;
     let changed = Spec {
         architecture: match body.architecture.as_deref() {

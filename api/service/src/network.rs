@@ -226,12 +226,14 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let given = span::with_scope(kind, with_parent(&call, &id, kind, body.config)?, None)?;
     let config = subnet::concrete(&call.view, &id.project, kind, given, None)?;
     let warnings = tunnel::incomplete(&config);
-    let (description, project) = (body.description, id.project.clone());
+    let description = body.description;
+    let project = id.project.clone();
     let network = Network { description, project, config, ..Network::new(id.name.clone(), kind) };
     dnsmasq::check(&call, &network).await?;
     let added = call.propose(Command::Network(NetworkCommand::Add(network))).await?;
     let removal = Command::Network(NetworkCommand::Remove(id.clone()));
-    let (of, created) = (call.clone(), id.clone());
+    let of = call.clone();
+    let created = id.clone();
     let creation = async move { of.network_created(created, added.version, removal).await };
     let late = call.complete(pending(&id), creation).await?;
     call.happened_in("network-created", path(&id), &id.project);

@@ -29,7 +29,8 @@ pub(crate) async fn propose(
     command: impl Fn(NewSnapshot) -> Command,
 ) -> Result<NewSnapshot, Error> {
     refuse(wait::lost_owner(&call.view, volume.id))?;
-    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
+    let id = SnapshotId(uuid::Uuid::now_v7());
+    let at = clock::now();
     let expires_at = match expires_at {
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
         None => snapshot_name::expiry(volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?,

@@ -133,7 +133,8 @@ impl Operations {
         if !private.is_empty() {
             begun.metadata.get_or_insert_default().extend(private);
         }
-        let (known, endings) = (self.known.clone(), self.endings.clone());
+        let known = self.known.clone();
+        let endings = self.endings.clone();
         self.spawner.spawn("operation", async move {
             handle.change(|op| set_status(op, Status::Running));
             let cancel = handle.entry.cancel.clone();

@@ -109,7 +109,8 @@ pub async fn get(call: Call, name: String) -> Shown<wire::Pool> {
     if let Some(waiting) = PoolName::new(name.as_str()).ok().and_then(|name| call.pending_parts(&Object::Pool(name))) {
         return outcome::shown(show_pending(&call, &name, &waiting));
     }
-    let (pool, part) = (call.pool(&name)?, call.part()?);
+    let pool = call.pool(&name)?;
+    let part = call.part()?;
     outcome::tagged(show(&call, &pool, part), &tag(&pool, part))
 }
 
@@ -146,8 +147,8 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     })?;
     let config = checked(&call, body.config, &basalt_types::Map::new())?;
     check_driver_keys(kind, &config)?;
-    let (location, outdated) =
-        (format!("/1.0/storage-pools/{name}"), spec::root_disk::on_fuse(&call.view, &name, kind));
+    let location = format!("/1.0/storage-pools/{name}");
+    let outdated = spec::root_disk::on_fuse(&call.view, &name, kind);
     let object = Object::Pool(name.clone());
     let waiting = call.pending_parts(&object).unwrap_or_default();
     if !waiting.driver.is_empty() && waiting.driver != kind.as_str() {

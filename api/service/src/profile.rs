@@ -76,7 +76,8 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
         devices: spec::edited_devices(&call.view, body.devices, &Default::default())?,
         generation: Generation(1),
     };
-    let (location, project) = (format!("/1.0/profiles/{}", profile.name), profile.project.clone());
+    let location = format!("/1.0/profiles/{}", profile.name);
+    let project = profile.project.clone();
     call.propose(Command::Profile(ProfileCommand::Add(profile))).await?;
     call.happened("profile-created", location.clone(), Some(&project));
     outcome::created(&location)

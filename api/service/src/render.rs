@@ -323,7 +323,9 @@ mod tests {
     #[test]
     fn a_guest_that_has_not_started_does_not_run() {
         let mut instance = testing::instance("web");
-        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let at = Timestamp(1);
         instance.placement = Placement::On { node: NodeId(1), epoch };
         let reason = Some("no such init".to_owned());
         instance.report = Some(Report { epoch, generation, phase: Phase::Failed, made: true, request: 1, reason, at });

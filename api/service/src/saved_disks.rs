@@ -31,7 +31,8 @@ pub(crate) fn long_pause(view: &StateView, instance: &Instance) -> Option<String
     let saved = view.saved_volumes(instance);
     let root = view.root_pool(&instance.project, &instance.spec).filter(|_| !saved.is_empty())?;
     let mut pools = saved.iter().map(|(volume, _)| &volume.pool).chain([&root]).filter_map(|name| view.pools.get(name));
-    let (name, pool) = (&instance.name, &pools.find(|pool| !pool.kind.copies_at_once())?.name);
+    let name = &instance.name;
+    let pool = &pools.find(|pool| !pool.kind.copies_at_once())?.name;
     Some(format!(
         "each backup pauses {name} until its disks in pool {pool} are copied: use ZFS or Btrfs, or exclude its volumes \
          with backup=false"

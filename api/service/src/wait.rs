@@ -93,7 +93,7 @@ pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &Handle) -> Re
         };
         creation(view, instance, handle)
     });
-    match following(tasks, (handle, PROGRESS), id.into(), made).await {
+    match following(tasks, handle, PROGRESS, id.into(), made).await {
         Ok(Made::Whole) => Ok(()),
         Ok(Made::NotStarted(why)) => Err(Error::Refused(why)),
         Err(error) => {

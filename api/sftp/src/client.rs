@@ -290,7 +290,8 @@ async fn timed<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, FileEr
 /// Parses a response and the id of its request.
 fn answer(packet: &[u8]) -> Result<(u32, Result<Answer, FileError>), Malformed> {
     let mut fields = Fields(packet);
-    let (kind, id) = (fields.byte()?, fields.u32()?);
+    let kind = fields.byte()?;
+    let id = fields.u32()?;
     let answer = match kind {
         101 => match fields.u32()? {
             0 => Ok(Answer::Done),
@@ -302,7 +303,8 @@ fn answer(packet: &[u8]) -> Result<(u32, Result<Answer, FileError>), Malformed> 
         104 => {
             let mut names = VecDeque::new();
             for _ in 0..fields.u32()? {
-                let (name, _long) = (fields.string()?, fields.string()?);
+                let name = fields.string()?;
+                let _long = fields.string()?;
                 names.push_back(FileEntry {
                     name: OsStr::from_bytes(name).to_owned(),
                     attributes: wire::file(&mut fields)?,
@@ -461,7 +463,8 @@ impl<S: FileServers> Files for ServedFiles<S> {
     }
 
     async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
-        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mut session = self.session(tree).await?;
+        let path = absolute(path);
         let found = session.kind(ask::STAT, &path).await?;
         match found {
             Some(FileKind::File) | None => {}
@@ -482,13 +485,15 @@ impl<S: FileServers> Files for ServedFiles<S> {
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
-        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mut session = self.session(tree).await?;
+        let path = absolute(path);
         let handle = session.handle(ask::OPENDIR, |out| Subject::Path(&path).write(out)).await?;
         Ok(Box::new(Listed { session: Mutex::new(session), handle, rest: VecDeque::new(), dots: 2 }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
-        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mut session = self.session(tree).await?;
+        let path = absolute(path);
         let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
         let make = |out: &mut Packets| {
             Subject::Path(&path).write(out);
@@ -500,7 +505,8 @@ impl<S: FileServers> Files for ServedFiles<S> {
     }
 
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mut session = self.session(tree).await?;
+        let path = absolute(path);
         match session.kind(ask::LSTAT, &path).await? {
             Some(FileKind::Dir) => Err(FileError::IsDir),
             Some(_) | None => session.run(ask::REMOVE, |out| Subject::Path(&path).write(out)).await,
@@ -508,7 +514,8 @@ impl<S: FileServers> Files for ServedFiles<S> {
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mut session = self.session(tree).await?;
+        let path = absolute(path);
         match session.kind(ask::LSTAT, &path).await? {
             Some(FileKind::Dir) | None => session.run(ask::RMDIR, |out| Subject::Path(&path).write(out)).await,
             Some(_) => Err(FileError::NotDir),
@@ -516,7 +523,8 @@ impl<S: FileServers> Files for ServedFiles<S> {
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
-        let (from, to) = (absolute(from), absolute(to));
+        let from = absolute(from);
+        let to = absolute(to);
         if replace {
             return self.pair(tree, (ask::EXTENDED, wire::POSIX_RENAME), [&from, &to]).await;
         }

@@ -233,7 +233,8 @@ impl<'a> Fields<'a> {
         }
         if flags & EXTENDED != 0 {
             for _ in 0..self.u32()? {
-                let (_name, _value) = (self.string()?, self.string()?);
+                let _name = self.string()?;
+                let _value = self.string()?;
             }
         }
         Ok(set)
@@ -425,7 +426,10 @@ pub(super) fn long_name(name: &OsStr, of: &FileAttributes) -> String {
     let mode: String = (0..9).map(bit).collect();
     let at = time::OffsetDateTime::from_unix_timestamp(of.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let month = &at.month().to_string()[..3];
-    let (links, uid, gid, size) = (of.links, of.uid, of.gid, of.size);
+    let links = of.links;
+    let uid = of.uid;
+    let gid = of.gid;
+    let size = of.size;
     let name = name.to_string_lossy();
     format!("{kind}{mode} {links:>4} {uid:<8} {gid:<8} {size:>8} {month} {:>2}  {} {name}", at.day(), at.year())
 }

@@ -84,7 +84,8 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
     if outcome.status == 0 {
         record.error = DISCONNECTED.into();
     } else if !outcome.error.is_empty() {
-        let (query, mut scrubber) = (attempt.query(), Scrubber::default());
+        let query = attempt.query();
+        let mut scrubber = Scrubber::default();
         query.iter().for_each(|(name, value)| scrubber.add(name, value));
         scrubber.add_json("", &body);
         record.error = scrubber.clean(&outcome.error, &record);
@@ -95,7 +96,8 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
 /// Returns a record with only the kind and the caller.
 fn caller_of(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
     if let Some(login) = &outcome.login {
-        let (identity, method) = (shortened(&login.identity, LONGEST), login.method.into());
+        let identity = shortened(&login.identity, LONGEST);
+        let method = login.method.into();
         let id = identity.split_once('/').map_or("", |(_, id)| id);
         let known = view.access.identities.values().find(|known| known.id.id == id && known.id.to_string() == identity);
         let name = shortened(known.map_or(id, |known| &known.name), LONGEST);

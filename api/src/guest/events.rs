@@ -147,7 +147,8 @@ impl Listener {
                 _ = tasks.cluster.changed_since(self.view.version) => {}
             }
             tokio::time::sleep(PAUSE).await;
-            let (id, now) = (self.id, self.api.latest());
+            let id = self.id;
+            let now = self.api.latest();
             let seen = |view: &StateView| Seen::of(view, view.instances.get(&id)?);
             let changes = seen(&self.view)?.changes(&seen(&now)?).into_iter();
             self.ready.extend(changes.filter(|event| self.kinds.iter().any(|kind| event["type"] == **kind)));

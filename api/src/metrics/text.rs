@@ -273,7 +273,8 @@ fn file_systems(live: &LiveState) -> Vec<LiveFileSystem> {
     if !live.file_systems.is_empty() || live.disk_total == 0 {
         return live.file_systems.clone();
     }
-    let (size, free) = (live.disk_total, live.disk_total.saturating_sub(live.disk_used));
+    let size = live.disk_total;
+    let free = live.disk_total.saturating_sub(live.disk_used);
     let [device, kind, path] = ["root", "unknown", "/"].map(str::to_owned);
     vec![LiveFileSystem { device, kind, path, size, free, available: free }]
 }

@@ -86,7 +86,8 @@ mod tests {
     #[tokio::test]
     async fn the_body_has_the_text_and_knows_its_length() {
         for sizes in [&[][..], &[FIRST], &[FIRST + 1], &[1, FIRST, 2 * FURTHER, 7], &[1000; 200]] {
-            let (mut text, mut whole) = (Text::new(), Vec::new());
+            let mut text = Text::new();
+            let mut whole = Vec::new();
             for (size, byte) in sizes.iter().zip(0..=u8::MAX) {
                 text.write_all(&vec![byte; *size]).unwrap();
                 whole.extend(vec![byte; *size]);

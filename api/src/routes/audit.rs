@@ -32,7 +32,8 @@ async fn get(call: HttpCall) -> Reply {
     let url = call.request.take()?.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
     let members: Vec<&Member> = call.view.members.values().filter(|member| !cursor.has_finished(member.id)).collect();
     let answers = join_all(members.iter().map(|member| part(&call, member, &url, &query, &cursor))).await;
-    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut missing = Vec::new();
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
             Ok(part) => parts.push((member.id, part)),

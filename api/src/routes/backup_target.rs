@@ -103,7 +103,8 @@ fn backups() -> Vec<Route> {
 }
 
 async fn file(call: HttpCall, name: String, backup: String) -> Reply {
-    let (target, path) = (find(&call, &name)?.name, call.query("path").unwrap_or_default());
+    let target = find(&call, &name)?.name;
+    let path = call.query("path").unwrap_or_default();
     let opened = call.ports.backup_targets.open(&target, &backup, false).await;
     // Without the index, reading the file fails too, and says why.
     if let Ok(index) = opened.map(|file| file.index().clone()) {

@@ -46,7 +46,8 @@ async fn support(call: HttpCall) -> Reply {
     if call.who.from_member {
         return reply::sync(found);
     }
-    let (view, standing) = (call.view.clone(), call.tasks.cluster.standing());
+    let view = call.view.clone();
+    let standing = call.tasks.cluster.standing();
     reply::sync(blocking(move || bundle::complete(&view, &standing, found.checkup, found.files)).await?)
 }
 
@@ -70,7 +71,8 @@ async fn collect(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
 }
 
 async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
-    let (me, target) = (call.me(), call.target());
+    let me = call.me();
+    let target = call.target();
     let chosen = call.other_target()?;
     let others = call.view.members.values().filter(|member| member.id != me);
     let others = others.filter(|member| target.is_none() || chosen == Some(member.id));
@@ -80,7 +82,8 @@ async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
     let here = async { if chosen.is_none() { Some(own(call, path).await) } else { None } };
     let (others, here) = join(join_all(others), here).await;
     let here = here.map(|found| (call.my_name(), Ok(found), clock::now()));
-    let (mut answers, mut files) = (Answers::new(), BTreeMap::new());
+    let mut answers = Answers::new();
+    let mut files = BTreeMap::new();
     for (name, answer, received) in others.into_iter().chain(here) {
         let answer = match answer {
             Ok(found) => {
@@ -91,7 +94,9 @@ async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
         };
         answers.insert(name, answer);
     }
-    let (view, standing, target) = (call.view.clone(), call.tasks.cluster.standing(), target.map(str::to_owned));
+    let view = call.view.clone();
+    let standing = call.tasks.cluster.standing();
+    let target = target.map(str::to_owned);
     let conclude =
         move || basalt_service::doctor::conclude(&view, &standing, &answers, target.as_deref(), clock::now());
     let checkup = blocking(conclude).await?;
@@ -99,7 +104,10 @@ async fn ask_members(call: &HttpCall, path: &str) -> Result<Bundle, Error> {
 }
 
 async fn own(call: &HttpCall, path: &str) -> Bundle {
-    let (me, doctor, facts, began) = (call.me(), &call.ports.doctor, call.ports.membership.host(), clock::now());
+    let me = call.me();
+    let doctor = &call.ports.doctor;
+    let facts = call.ports.membership.host();
+    let began = clock::now();
     let links = call.view.members.values().filter(|member| member.id != me).map(|member| async move {
         let at = &member.announced;
         (member.name.to_string(), doctor.link(&at.cluster_address, &at.api_address).await)

@@ -42,7 +42,8 @@ fn range(call: &HttpCall) -> Result<Range, Error> {
 }
 
 async fn instance(mut call: HttpCall, name: String) -> Reply {
-    let (store, range) = (call.api.history(), range(&call)?);
+    let store = call.api.history();
+    let range = range(&call)?;
     reply::sync(history::of_instance(&mut call, &store, &name, range).await?)
 }
 

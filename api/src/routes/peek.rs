@@ -17,7 +17,8 @@ const HEAD: usize = 1 << 20;
 pub(super) async fn index(call: &HttpCall) -> Result<Option<Index>, Error> {
     let (parts, body) = call.request.take()?.into_parts();
     let mut body = body.into_data_stream().fuse();
-    let (mut head, mut failed) = (Vec::new(), None);
+    let mut head = Vec::new();
+    let mut failed = None;
     while head.len() < HEAD && failed.is_none() {
         match body.next().await {
             Some(Ok(piece)) => head.extend_from_slice(&piece),

@@ -53,7 +53,8 @@ async fn watch(call: HttpCall) -> Reply {
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
     let listener = call.api.instances.listen(&call)?;
-    let (lease, shutdown) = (call.lease(), call.tasks.spawner.shutdown().clone());
+    let lease = call.lease();
+    let shutdown = call.tasks.spawner.shutdown().clone();
     Ok(upgrade.max_message_size(MAX_RECEIVED).max_frame_size(MAX_RECEIVED).on_upgrade(move |socket| async move {
         tokio::select! {
             biased;

@@ -190,7 +190,8 @@ mod tests {
     async fn the_busy_do_not() {
         let crowd = Crowd::new(1);
         let place = crowd.enter().await.unwrap();
-        let (one, two) = (place.busy(), place.busy());
+        let one = place.busy();
+        let two = place.busy();
         drop(one);
         assert!(crowd.enter().await.is_none(), "one of its requests runs still");
         let body = two.with(Body::from("x"));

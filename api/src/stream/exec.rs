@@ -123,7 +123,8 @@ pub(crate) async fn run(
     let attached = has_control.clone();
     let orders = control(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
     let exited = CancellationToken::new();
-    let (outputs, closes) = (Vec::new(), Vec::new());
+    let outputs = Vec::new();
+    let closes = Vec::new();
     let mut streams = Streams { spawner, withdrawn, gone: gone.clone(), exited: exited.clone(), outputs, closes };
     streams.start(io, data)?;
     let code = supervise(process, orders, &gone).await;
@@ -178,7 +179,9 @@ impl Streams {
                 self.terminal(terminal, next()?);
             }
             GuestIo::Pipes { stdin, stdout, stderr } => {
-                let (stdin, stdout, stderr) = (fd(stdin)?, fd(stdout)?, fd(stderr)?);
+                let stdin = fd(stdin)?;
+                let stdout = fd(stdout)?;
+                let stderr = fd(stderr)?;
                 self.stdin(stdin, next()?);
                 self.output(stdout, next()?);
                 self.output(stderr, next()?);
@@ -198,7 +201,8 @@ impl Streams {
     fn terminal(&mut self, terminal: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
-        let (gone_in, gone_out) = (self.gone.clone(), self.gone.clone());
+        let gone_in = self.gone.clone();
+        let gone_out = self.gone.clone();
         let exited = self.exited.clone();
         let through = CancellationToken::new();
         let known = through.clone();
@@ -251,9 +255,11 @@ impl Streams {
     fn output(&mut self, from: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
-        let (gone, exited) = (self.gone.clone(), self.exited.clone());
+        let gone = self.gone.clone();
+        let exited = self.exited.clone();
         let through = CancellationToken::new();
-        let (lost, known) = (gone.clone(), through.clone());
+        let lost = gone.clone();
+        let known = through.clone();
         // pylxd discards the output that it has not read when the operation ends.
         let ack = CancellationToken::new();
         let reader = socket::read_ack(stream, ack.clone());

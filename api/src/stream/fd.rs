@@ -70,7 +70,8 @@ mod tests {
     #[tokio::test]
     async fn a_failed_read_is_not_the_end() {
         let (reader, writer) = io::pipe().unwrap();
-        let (reader, writer) = (Fd::new(reader.into()).unwrap(), Fd::new(writer.into()).unwrap());
+        let reader = Fd::new(reader.into()).unwrap();
+        let writer = Fd::new(writer.into()).unwrap();
         let mut buffer = [0; 8];
         assert_eq!(reader.read_now(&mut buffer).unwrap(), 0, "there is nothing yet");
         writer.write_all(b"last").await.unwrap();

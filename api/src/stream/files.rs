@@ -332,7 +332,8 @@ fn describe(headers: &mut HeaderMap, found: &FileAttributes) -> Result<(), Error
 /// Formats a time as Go prints it.
 fn time_text(at: i64) -> String {
     let at = time::OffsetDateTime::from_unix_timestamp(at).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let (date, month) = (at.date(), u8::from(at.month()));
+    let date = at.date();
+    let month = u8::from(at.month());
     let (hour, minute, second) = at.to_hms();
     format!("{:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} +0000 UTC", date.year(), date.day())
 }

@@ -272,7 +272,8 @@ async fn each_member_has_its_own_address_for_metrics() {
     drop(taken);
     client.patch("/1.0", set(&address)).await.ok();
     let shown = async |member: &str| client.get(&format!("/1.0?target={member}")).await.ok()["config"].clone();
-    let (first, second) = (shown("node1").await, shown("node2").await);
+    let first = shown("node1").await;
+    let second = shown("node2").await;
     assert_eq!([&first["core.metrics_address"], &first["core.dns_address"]], [address.as_str(), "192.0.2.1"]);
     assert_eq!(second["core.metrics_address"], json!(null));
 }
@@ -282,7 +283,8 @@ async fn trust_tokens_work_once_and_on_any_member() {
     let world = World::of(2).await;
     let token = add_token(&world, json!({"name": "laptop", "type": "client", "token": true})).await;
     let address = listen(&world, 1).await;
-    let (first, second) = (Remote::new(address, true), Remote::new(address, true));
+    let first = Remote::new(address, true);
+    let second = Remote::new(address, true);
     first.post("/1.0/certificates", json!({"type": "client", "trust_token": "nonsense"})).await.error(403);
     let added = first.post("/1.0/certificates", json!({"type": "client", "trust_token": token})).await;
     let fingerprint = secret::sha256(&first.der);
@@ -386,7 +388,8 @@ async fn clients_renew_their_own_certificate() {
     let world = World::of(1).await;
     world.client().post("/1.0/projects", json!({"name": "p1"})).await.ok();
     let address = listen(&world, 0).await;
-    let (old, new) = (tenant(&world, address, "p1").await, Remote::new(address, true));
+    let old = tenant(&world, address, "p1").await;
+    let new = Remote::new(address, true);
     let other = tenant(&world, address, "p1").await;
     let own = format!("/1.0/certificates/{}", old.fingerprint());
     assert_eq!(old.get(&own).await.ok()["name"], "tenant");

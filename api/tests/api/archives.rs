@@ -27,7 +27,8 @@ pub(crate) fn reports(view: &StateView) -> Vec<Command> {
 }
 
 fn report(view: &StateView, backup: &Backup) -> Option<Command> {
-    let (id, fails) = (backup.id, backup.name.as_str().starts_with("full"));
+    let id = backup.id;
+    let fails = backup.name.as_str().starts_with("full");
     let instance = InstanceId(backup.volume.0);
     if let Some(volume) = view.volumes.get(&backup.volume) {
         let report = match backup.stage {
@@ -76,7 +77,8 @@ impl Backups for FakeBackups {
     }
 
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {
-        let (mut rest, mut line) = (BufReader::new(file), String::new());
+        let mut rest = BufReader::new(file);
+        let mut line = String::new();
         let bad = |error: &dyn std::fmt::Display| PortError::Invalid(format!("no backup: {error}"));
         rest.read_line(&mut line).await.map_err(|error| bad(&error))?;
         let index = serde_json::from_str(&line).map_err(|error| bad(&error))?;

@@ -96,7 +96,8 @@ async fn pages_merge_all_members_and_name_the_missing() {
     for (name, node) in names.iter().zip([0, 1, 1, 1, 2, 3].into_iter().cycle()) {
         world.nodes[node].client.post("/1.0/profiles", json!({"name": name})).await.ok();
     }
-    let (mut found, mut cursor) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut cursor = String::new();
     loop {
         let next = page(&world.client().get(&format!("/1.0/audit?limit=3&cursor={cursor}")).await);
         assert!(next.records.len() <= 3 && next.missing.is_empty(), "{next:?}");
@@ -137,7 +138,8 @@ async fn a_tenant_sees_its_own_project_and_nothing_about_others() {
     project(&world, "shop", json!({"limits.instances": "0"})).await;
     project(&world, "rival", json!({})).await;
     let address = listen(&world, 1).await;
-    let (own, rival) = (tenant(&world, address, "shop").await, tenant(&world, address, "rival").await);
+    let own = tenant(&world, address, "shop").await;
+    let rival = tenant(&world, address, "rival").await;
     rival.post("/1.0/profiles?project=shop", json!({"name": "intruder"})).await.error(404);
     own.post("/1.0/instances?project=shop", json!({"name": "c1", "source": {"type": "none"}})).await.error(400);
     own.send(Method::PATCH, "/1.0/projects/shop", json!({"config": {"limits.instances": "9"}})).await.error(403);
@@ -199,13 +201,15 @@ async fn a_flood_gets_429_and_abandoned_requests_are_recorded() {
     let world = World::of(1).await;
     project(&world, "shop", json!({})).await;
     let own = tenant(&world, listen(&world, 0).await, "shop").await;
-    let (router, certificate) = (basalt_api::router(&world.nodes[0].api), Arc::new(PeerCertificate::new(&own.der)));
+    let router = basalt_api::router(&world.nodes[0].api);
+    let certificate = Arc::new(PeerCertificate::new(&own.der));
     let send = |_| {
         let origin = Origin::Tls { certificate: Some(certificate.clone()), remote: "127.0.0.1:1".parse().unwrap() };
         let request = Request::delete("/1.0/profiles/nonesuch?project=shop").extension(origin);
         router.clone().oneshot(request.body(Body::empty()).unwrap())
     };
-    let (mut flood, mut served) = ((0..10_000).map(send).collect::<FuturesUnordered<_>>(), 0);
+    let mut flood = (0..10_000).map(send).collect::<FuturesUnordered<_>>();
+    let mut served = 0;
     let refused = loop {
         match flood.next().await.unwrap().unwrap() {
             response if response.status() == 404 => served += 1,

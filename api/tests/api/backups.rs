@@ -240,7 +240,8 @@ async fn files_that_are_imported_together_are_open_one_at_a_time() {
     client.post("/1.0/storage-pools", json!({"name": "plain", "driver": "dir"})).await.ok();
     client.post(VOLUMES, json!({"name": "data", "config": {"size": "1GiB"}})).await.ok();
     let export = async |url: &str| download(client, &format!("{url}/{}", back_up(client, url, json!({})).await)).await;
-    let (instance, volume) = (export(INSTANCE).await, export(VOLUME).await);
+    let instance = export(INSTANCE).await;
+    let volume = export(VOLUME).await;
     let listed = ["a", "b"].map(|name| json!({"id": name, "pool": "default", "name": name}));
     let instance = with(&instance, |index| index["volumes"] = json!(listed));
     let import = async |padding: usize| {
@@ -250,8 +251,8 @@ async fn files_that_are_imported_together_are_open_one_at_a_time() {
         // The rest of each file is its last line, which is empty.
         let heads = [instance.clone(), volume("a"), volume("b")].map(|file| file[..file.len() - 1].to_vec());
         let lengths: Vec<String> = heads.iter().map(|head| format!("{}:1", head.len())).collect();
-        let (url, body) =
-            (format!("/1.0/instances?files={}", lengths.join(",")), [&heads.concat()[..], b"\n\n\n"].concat());
+        let url = format!("/1.0/instances?files={}", lengths.join(","));
+        let body = [&heads.concat()[..], b"\n\n\n"].concat();
         upload(client, &url, &[("x-incus-name", "c2"), ("x-incus-pool", "plain")], Body::from(body)).await
     };
     assert!(import(16 << 20).await.error(400).contains("indexes are too large"));

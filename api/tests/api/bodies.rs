@@ -67,7 +67,8 @@ async fn a_download_is_produced_only_as_fast_as_it_is_read() {
         })))
     };
     let directory = tempfile::tempdir().unwrap();
-    let (socket, router) = (directory.path().join("socket"), axum::Router::new().fallback(download));
+    let socket = directory.path().join("socket");
+    let router = axum::Router::new().fallback(download);
     tokio::spawn(serve_unix(UnixListener::bind(&socket).unwrap(), router, Limits::default(), CancellationToken::new()));
     let mut stream = UnixStream::connect(&socket).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();

@@ -31,7 +31,8 @@ async fn a_copy_is_like_its_source_but_for_what_is_its_own() {
     snapshot(&world, "a", "s1").await;
     let body = json!({"name": "b", "config": {"user.b": "3"}, "source": {"type": "copy", "source": "a"}});
     client.done(client.post("/1.0/instances", body).await).await;
-    let (a, b) = (client.get("/1.0/instances/a").await.ok(), client.get("/1.0/instances/b").await.ok());
+    let a = client.get("/1.0/instances/a").await.ok();
+    let b = client.get("/1.0/instances/b").await.ok();
     assert_eq!(
         (&b["config"]["user.a"], &b["config"]["user.b"], &b["description"]),
         (&json!("1"), &json!("3"), &json!("d"))

@@ -55,7 +55,8 @@ async fn vms_of_restricted_projects_get_directories_only_with_low_level_access()
     let client = world.client();
     let config = json!({"restricted": "true", "restricted.devices.disk": "allow", "features.profiles": "false"});
     client.post("/1.0/projects", json!({"name": "p", "config": config})).await;
-    let (url, vm) = ("/1.0/instances?project=p", wanted("v1", "virtual-machine", json!({"data": directory()})));
+    let url = "/1.0/instances?project=p";
+    let vm = wanted("v1", "virtual-machine", json!({"data": directory()}));
     let refused = client.post(url, vm.clone()).await.error(400);
     assert!(refused.contains("devices.data.path: restricted.containers.lowlevel"), "{refused}");
     client.patch("/1.0/projects/p", json!({"config": {"restricted.containers.lowlevel": "allow"}})).await.ok();

@@ -70,7 +70,9 @@ async fn pipes_codes_and_big_input() {
     let client = world.client();
     // No control socket: one of the client libraries never opens it.
     let run = Running::start(client, pipes(&["sh", "-c", "wc -c; echo $GREETING; echo oops >&2; exit 7"])).await;
-    let (mut stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let mut stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     let chunk = vec![b'x'; 100_000];
     for _ in 0..200 {
         stdin.send(Message::Binary(chunk.clone().into())).await.unwrap();
@@ -91,7 +93,9 @@ async fn a_socket_that_comes_after_the_end_is_accepted_and_closed() {
     let world = World::of(1).await;
     world.create("c1", true).await;
     let run = Running::start(world.client(), pipes(&["true"])).await;
-    let (_stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let _stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     tokio::join!(read_all(stdout), read_all(stderr));
     assert_eq!(run.code().await, 0);
     let late = tokio::time::timeout(Duration::from_secs(5), run.socket("control").await.next()).await;
@@ -103,7 +107,9 @@ async fn big_output_arrives_whole() {
     let world = World::of(1).await;
     world.create("c1", true).await;
     let run = Running::start(world.client(), pipes(&["head", "-c", "30000000", "/dev/zero"])).await;
-    let (_stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let _stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     let (out, _) = tokio::join!(read_all(stdout), read_all(stderr));
     assert_eq!(out.len(), 30_000_000);
     assert_eq!(run.code().await, 0);
@@ -114,7 +120,9 @@ async fn a_client_that_reads_after_the_end_of_the_operation_gets_the_output() {
     let world = World::of(1).await;
     world.create("c1", true).await;
     let run = Running::start(world.client(), pipes(&["echo", "late"])).await;
-    let (_stdin, stdout, _stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let _stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let _stderr = run.socket("2").await;
     assert_eq!(run.code().await, 0);
     let frames: Vec<Message> =
         stdout.map(Result::unwrap).filter(|frame| ready(!frame.is_pong())).take(3).collect().await;
@@ -127,7 +135,9 @@ async fn a_client_without_a_control_socket_gets_time_to_close_its_outputs() {
     let world = World::of(1).await;
     world.create("c1", true).await;
     let run = Running::start(world.client(), pipes(&["cat"])).await;
-    let (mut stdin, _stdout, _stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let mut stdin = run.socket("0").await;
+    let _stdout = run.socket("1").await;
+    let _stderr = run.socket("2").await;
     let begun = tokio::time::Instant::now();
     stdin.send(Message::text("")).await.unwrap();
     assert_eq!(run.code().await, 0);
@@ -140,7 +150,9 @@ async fn codes_of_signals_and_of_what_is_not_there() {
     world.create("c1", true).await;
     for (command, code) in [(&["sh", "-c", "kill -9 $$"][..], 137), (&["/no/such/program"][..], 127)] {
         let run = Running::start(world.client(), pipes(command)).await;
-        let (_stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+        let _stdin = run.socket("0").await;
+        let stdout = run.socket("1").await;
+        let stderr = run.socket("2").await;
         tokio::join!(read_all(stdout), read_all(stderr));
         assert_eq!(run.code().await, code);
     }
@@ -152,7 +164,9 @@ async fn a_control_socket_signals() {
     world.create("c1", true).await;
     let run = Running::start(world.client(), pipes(&["sleep", "60"])).await;
     let mut control = run.socket("control").await;
-    let (_stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let _stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     control.send(Message::Text(r#"{"command":"signal","signal":15}"#.into())).await.unwrap();
     tokio::join!(read_all(stdout), read_all(stderr));
     assert_eq!(run.code().await, 143);
@@ -182,7 +196,8 @@ async fn terminals() {
                       "width": 100, "height": 40});
     let run = Running::start(world.client(), body).await;
     assert_eq!(run.fds.as_object().unwrap().keys().collect::<Vec<_>>(), ["0", "control"]);
-    let (mut control, mut terminal) = (run.socket("control").await, run.socket("0").await);
+    let mut control = run.socket("control").await;
+    let mut terminal = run.socket("0").await;
     let first = terminal.next().await.unwrap().unwrap().into_data();
     assert!(String::from_utf8_lossy(&first).contains("40 100"), "{first:?}");
     let resize = r#"{"command":"window-resize","args":{"width":"120","height":"50"}}"#;
@@ -244,7 +259,9 @@ async fn on_another_member_through_this_one() {
     let world = World::of(2).await;
     world.create_on("c1", true, "?target=node2").await;
     let run = Running::start(world.client(), pipes(&["cat"])).await;
-    let (mut stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let mut stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     stdin.send(Message::Binary(b"across".to_vec().into())).await.unwrap();
     stdin.send(Message::Text("".into())).await.unwrap();
     let (out, _) = tokio::join!(read_all(stdout), read_all(stderr));
@@ -275,7 +292,8 @@ async fn consoles() {
     let ended = client.get(&format!("{}/wait?timeout=10", first.url)).await.ok();
     assert_eq!(ended["status"], "Success");
     // A client detaches by closing the control socket, and only that one.
-    let (terminal, mut control) = (second.socket("0").await, second.socket("control").await);
+    let terminal = second.socket("0").await;
+    let mut control = second.socket("control").await;
     control.close(None).await.unwrap();
     let ended = client.get(&format!("{}/wait?timeout=10", second.url)).await.ok();
     assert_eq!(ended["status"], "Success");
@@ -293,7 +311,8 @@ async fn a_viewer_connects_to_a_screen_several_times() {
     world.create("c1", true).await;
     let client = world.client();
     let run = Running::of(client, "console", json!({"type": "vga"})).await;
-    let (control, mut viewers) = (run.socket("control").await, [run.socket("0").await, run.socket("0").await]);
+    let control = run.socket("control").await;
+    let mut viewers = [run.socket("0").await, run.socket("0").await];
     let mut seen = Vec::new();
     for viewer in [0, 1, 0] {
         viewers[viewer].send(Message::Binary(b"REDQ".to_vec().into())).await.unwrap();
@@ -325,7 +344,9 @@ async fn a_program_that_outlives_its_output_is_waited_for() {
     world.create("c1", true).await;
     // The client closes its sockets after reading to the end, while the program is still running.
     let run = Running::start(world.client(), pipes(&["sh", "-c", "echo all; exec >&- 2>&-; sleep 0.3; exit 5"])).await;
-    let (stdin, stdout, stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    let stdin = run.socket("0").await;
+    let stdout = run.socket("1").await;
+    let stderr = run.socket("2").await;
     let (out, _) = tokio::join!(read_all(stdout), read_all(stderr));
     drop(stdin);
     assert_eq!((out, run.code().await), (b"all\n".to_vec(), json!(5)));

@@ -145,9 +145,12 @@ async fn the_leader_says_why_nobody_takes_over() {
     copied(&world, "web", true).await;
     world.propose(offline(2)).await;
     let fencing = ask(&world, "state").await;
-    let (project, entity) = (Some(find(&world, "web").project), "/1.0/instances/web".to_owned());
+    let project = Some(find(&world, "web").project);
+    let entity = "/1.0/instances/web".to_owned();
     let cause = Cause { kind: Kind::Failover, project, entity, node: None };
-    let (id, message, at) = (WarningId(uuid::Uuid::new_v4()), "node3: not enough memory".to_owned(), Timestamp(1));
+    let id = WarningId(uuid::Uuid::new_v4());
+    let message = "node3: not enough memory".to_owned();
+    let at = Timestamp(1);
     world.propose(Command::Warning(WarningCommand::Raise { id, cause, message: message.clone(), at })).await;
     let ended = world.client().done(fencing).await.metadata.unwrap();
     assert_eq!(reported(&ended["instances"], "web"), (String::new(), "stops".to_owned(), message));

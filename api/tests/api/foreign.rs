@@ -67,7 +67,8 @@ impl Link {
 async fn connect(way: Transport) -> Result<(Link, Link), PortError> {
     match way {
         Transport::Awaited { control, files } => {
-            let (control, files) = (control.await.map_err(gone)?, files.await.map_err(gone)?);
+            let control = control.await.map_err(gone)?;
+            let files = files.await.map_err(gone)?;
             Ok((Link::Served(Box::new(control)), Link::Served(Box::new(files))))
         }
         Transport::Dialled(peer) => {

@@ -18,7 +18,8 @@ fn serve(world: &World, name: &str, places: usize) -> Client {
     let id = world.state().instances.values().find(|i| i.name.as_str() == name).unwrap().id;
     let socket = world.directory.path().join(format!("{name}.guest"));
     let listener = UnixListener::bind(&socket).unwrap();
-    let (api, places) = (world.nodes[0].api.clone(), Arc::new(Semaphore::new(places)));
+    let api = world.nodes[0].api.clone();
+    let places = Arc::new(Semaphore::new(places));
     tokio::spawn(async move {
         while let Ok(place) = places.clone().acquire_owned().await {
             let (stream, _) = listener.accept().await.unwrap();

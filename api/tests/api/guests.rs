@@ -84,7 +84,9 @@ impl Guests for ProcessGuests {
             return Ok((GuestIo::Terminal(pty.master), Box::new(Process { child, terminal })));
         }
         let pipe = || nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).map_err(internal);
-        let ((stdin_read, stdin), (stdout, stdout_write), (stderr, stderr_write)) = (pipe()?, pipe()?, pipe()?);
+        let (stdin_read, stdin) = pipe()?;
+        let (stdout, stdout_write) = pipe()?;
+        let (stderr, stderr_write) = pipe()?;
         command.stdin(stdin_read).stdout(stdout_write).stderr(stderr_write);
         let spawned = command.spawn();
         // Close this process's copies of the child's ends; otherwise readers never see the end.

@@ -278,7 +278,8 @@ async fn patches_that_cross_all_count() {
 #[tokio::test]
 async fn a_member_that_is_behind_refuses_nothing_on_its_own_word() {
     let world = World::of(2).await;
-    let (client, path) = (world.client(), "/1.0/instances/c1");
+    let client = world.client();
+    let path = "/1.0/instances/c1";
     let behind = |view| *world.shared.behind.lock().unwrap() = view;
     let first = world.state();
     world.create_on("c1", false, "").await;

@@ -18,7 +18,8 @@ fn wanted(name: &str, kind: &str, config: Value) -> Value {
 async fn keys_of_the_other_type_are_refused_on_every_path() {
     let world = World::of(1).await;
     let client = world.client();
-    let (raw, secure) = (("raw.lxc", "lxc.cap.drop = sys_time"), ("security.secureboot", "false"));
+    let raw = ("raw.lxc", "lxc.cap.drop = sys_time");
+    let secure = ("security.secureboot", "false");
     for ((name, kind), good, bad, only) in
         [(BOTH[0], raw, secure, "virtual machines only"), (BOTH[1], secure, raw, "containers only")]
     {

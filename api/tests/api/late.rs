@@ -84,7 +84,8 @@ async fn who_hears_of_the_end_of_an_operation_finds_its_result_here() {
 #[tokio::test]
 async fn an_owner_does_not_respond_from_an_older_state_than_the_client_has_seen() {
     let world = World::with_late_member(2, LATE).await;
-    let (client, path) = (world.client(), "/1.0/instances/c1/state");
+    let client = world.client();
+    let path = "/1.0/instances/c1/state";
     world.create_on("c1", false, "?target=node2").await;
     for (action, status) in [("start", "Running"), ("stop", "Stopped")] {
         world.nodes[1].cluster.linearizable().await.unwrap();

@@ -356,7 +356,8 @@ async fn access_control_lists() {
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     let times: Vec<&str> = lines.iter().map(|line| line["time"].as_str().unwrap()).collect();
-    let (first, second) = ("2026-01-02T03:04:05.678Z", "2026-01-02T03:04:06.789Z");
+    let first = "2026-01-02T03:04:05.678Z";
+    let second = "2026-01-02T03:04:06.789Z";
     assert_eq!((times, lines[0].get("src_port")), (vec![first, first, second, second], None));
     client.get("/1.0/network-acls/nobody/log").await.error(404);
     client.patch("/1.0/network-acls/db", json!({"ingress": []})).await.ok();

@@ -223,7 +223,8 @@ async fn streams_take_the_proof_as_a_subprotocol_and_end_with_the_login() {
         let body = json!({"command": ["cat"], "wait-for-websocket": true, "interactive": true});
         let exec = browser.post("/1.0/instances/c1/exec", body).await.ok();
         let path = |fd: &str| {
-            let (id, secret) = (exec["id"].as_str().unwrap(), exec["metadata"]["fds"][fd].as_str().unwrap());
+            let id = exec["id"].as_str().unwrap();
+            let secret = exec["metadata"]["fds"][fd].as_str().unwrap();
             format!("/1.0/operations/{id}/websocket?secret={secret}")
         };
         let mut terminal = browser.websocket(&path("0")).await.unwrap();
@@ -255,7 +256,8 @@ async fn a_ticket_is_for_one_url_and_needs_the_cookie() {
 #[tokio::test]
 async fn a_member_that_lags_accepts_new_links_and_logins() {
     let world = World::with_late_member(2, Duration::from_millis(150)).await;
-    let (prompt, late) = (Caller::stranger(&world, 0).await, Caller::stranger(&world, 1).await);
+    let prompt = Caller::stranger(&world, 0).await;
+    let late = Caller::stranger(&world, 1).await;
     late.log_in(admin_link(&world).await).await;
     let browser = prompt.log_in(admin_link(&world).await).await;
     Caller { address: late.address, ..browser }.get(ME).await.ok();

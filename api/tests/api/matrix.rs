@@ -156,7 +156,8 @@ async fn every_route_by_every_caller() {
             let query = if *letter == 'r' { query } else { query.trim_start_matches("project=mine&") };
             // Use names that do not exist: an allowed request could otherwise delete objects that later callers need.
             let answer = send(remote, &method, &filled(&path, false), query).await;
-            let (denied, expected) = (answer.code == 403, !allowed.contains(*letter));
+            let denied = answer.code == 403;
+            let expected = !allowed.contains(*letter);
             if denied != expected || answer.code == 500 {
                 wrong.push(format!("{letter} {method} {path}: {} {}", answer.code, answer.json()["error"]));
             }
@@ -233,7 +234,8 @@ async fn a_hidden_project_is_as_good_as_none() {
             let answer = send(&guest, &method, &path, &format!("project={project}")).await;
             (answer.code, String::from_utf8_lossy(&answer.bytes).replace(project, "X"))
         };
-        let (hidden, absent) = (ask("hidden").await, ask("absent").await);
+        let hidden = ask("hidden").await;
+        let absent = ask("absent").await;
         // Successful responses contain timestamps and metrics that change anyway. A leak would show in the status code
         // or in an error text.
         let same = hidden.0 == absent.0 && (hidden.0.is_success() || hidden.1 == absent.1);

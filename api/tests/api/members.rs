@@ -152,7 +152,8 @@ async fn groups_have_keys() {
     const BASELINE: &str = "instances.vm.cpu.x86_64.baseline";
     const FLAGS: &str = "instances.vm.cpu.x86_64.flags";
     let world = World::of(1).await;
-    let (client, path) = (world.client(), "/1.0/cluster/groups/old");
+    let client = world.client();
+    let path = "/1.0/cluster/groups/old";
     let group = |model: &str| json!({"name": "old", "config": {BASELINE: model}});
     assert!(client.post("/1.0/cluster/groups", group("a,b=c")).await.error(400).contains(BASELINE));
     assert_eq!(client.post("/1.0/cluster/groups", group("EPYC")).await.code, 201);
@@ -342,11 +343,15 @@ async fn listeners_hear_what_an_evacuation_does_to_instances() {
     let evacuating = client.post("/1.0/cluster/members/node2/state", json!({"action": "evacuate"})).await;
     // Acts as the leader.
     let Instance { id, target, project, name, spec, .. } = find("moves");
-    let (to, plan) = (Some(NodeId(1)), Box::new(MovePlan { target, project, name, spec }));
+    let to = Some(NodeId(1));
+    let plan = Box::new(MovePlan { target, project, name, spec });
     let moves = InstanceCommand::MoveRunning { id, to, plan, expect: None, budget_ms: None, may_restart: true };
     world.propose(Command::Instance(moves)).await;
     assert_eq!(heard().await, ["instance-migrated", "moves"], "that it restarts is a part of that");
-    let (id, intent, stop, at) = (find("stays").id, Intent::Stopped, StopMode::default(), Timestamp(9));
+    let id = find("stays").id;
+    let intent = Intent::Stopped;
+    let stop = StopMode::default();
+    let at = Timestamp(9);
     world.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await;
     assert_eq!(heard().await, ["instance-shutdown", "stays"]);
     done(&world).await;
@@ -359,7 +364,8 @@ async fn the_certificate_of_the_cluster_is_exchanged_whole() {
     let world = World::of(2).await;
     let client = world.client();
     let made = |name: &str| rcgen::generate_simple_self_signed(vec![name.to_owned()]).unwrap();
-    let (new, other) = (made("new"), made("other"));
+    let new = made("new");
+    let other = made("other");
     let body = |key: &rcgen::CertifiedKey<rcgen::KeyPair>| json!({"cluster_certificate": new.cert.pem(), "cluster_certificate_key": key.signing_key.serialize_pem()});
     let put = async |body| client.put("/1.0/cluster/certificate", body).await;
     assert!(put(json!({})).await.error(400).starts_with("cluster_certificate"));

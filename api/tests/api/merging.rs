@@ -60,7 +60,8 @@ async fn patches_of_any_object_that_cross_all_count() {
     let (world, objects) = full_world().await;
     for (path, field) in objects {
         let patches = (0..CLIENTS).map(|n| {
-            let (client, path) = (world.nodes[n % 2].client.clone(), path.clone());
+            let client = world.nodes[n % 2].client.clone();
+            let path = path.clone();
             async move { client.patch(&path, json!({field: {format!("user.k{n}"): "1"}})).await }
         });
         let answers = futures_util::future::join_all(patches).await;
@@ -94,7 +95,9 @@ async fn a_member_s_own_key_and_other_changes_of_the_member_all_count() {
         let member = format!("/1.0/cluster/members/{target}");
         let server = format!("/1.0?target={target}");
         let changes = (0..CLIENTS).map(|n| {
-            let (client, member, server) = (world.nodes[n % 3].client.clone(), member.clone(), server.clone());
+            let client = world.nodes[n % 3].client.clone();
+            let member = member.clone();
+            let server = server.clone();
             async move {
                 let own = json!({"config": {"core.dns_address": format!("192.0.2.{n}")}});
                 let other = json!({"config": {format!("user.k{n}"): "1"}});
@@ -118,7 +121,8 @@ async fn fields_beside_each_other_all_count() {
     let client = world.client();
     assert_eq!(client.post("/1.0/cluster/groups", json!({"name": "gpu"})).await.code, 201);
     let path = "/1.0/cluster/groups/gpu";
-    let (one, other) = (&world.nodes[0].client, &world.nodes[1].client);
+    let one = &world.nodes[0].client;
+    let other = &world.nodes[1].client;
     let both =
         tokio::join!(one.patch(path, json!({"description": "d"})), other.patch(path, json!({"members": ["node2"]})));
     assert!(both.0.code.is_success() && both.1.code.is_success());

@@ -71,7 +71,8 @@ async fn a_vm_that_stays_paused_at_its_target_is_no_success() {
     let moving = begun(&world).await;
     let state = world.state();
     let (id, instance) = state.instances.iter().next().unwrap();
-    let (id, target_epoch) = (*id, instance.placement.moving().unwrap().target_epoch);
+    let id = *id;
+    let target_epoch = instance.placement.moving().unwrap().target_epoch;
     let advance = |stage| Command::Instance(InstanceCommand::AdvanceMove { id, target_epoch, stage });
     world.propose(advance(LiveStage::Paused)).await;
     let is_down = async || world.client().get(MOVE).await.ok()["status"] == "down";

@@ -13,7 +13,8 @@ fn part(source: &str) -> Value {
 #[tokio::test]
 async fn each_step_of_a_creation_may_reach_another_member() {
     let world = World::of(2).await;
-    let (one, two) = (&world.nodes[0].client, &world.nodes[1].client);
+    let one = &world.nodes[0].client;
+    let two = &world.nodes[1].client;
     one.post(&format!("{POOLS}?target=node1"), part("/srv/a")).await.ok();
     two.post(&format!("{POOLS}?target=node2"), part("/srv/b")).await.ok();
     assert_eq!(one.get(&format!("{POOLS}/q")).await.ok()["locations"], json!(["node1", "node2"]));

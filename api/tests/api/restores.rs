@@ -35,7 +35,8 @@ async fn database() -> World {
         client.post(VOLUMES, json!({"name": name})).await.ok();
     }
     client.post("/1.0/profiles", json!({"name": "logging", "devices": {"logs": mount("logs")}})).await.ok();
-    let (devices, profiles) = (json!({"data": mount("pgdata")}), json!(["default", "logging"]));
+    let devices = json!({"data": mount("pgdata")});
+    let profiles = json!(["default", "logging"]);
     let body = json!({"name": "db", "source": {"type": "none"}, "devices": devices, "profiles": profiles});
     client.done(client.post(INSTANCES, body).await).await;
     client.done(client.post("/1.0/instances/db/snapshots", json!({"name": "s0"})).await).await;
@@ -66,7 +67,8 @@ async fn volumes(client: &Client, of: &str) -> Vec<String> {
 async fn a_new_name_gets_no_volume_of_the_original() {
     let world = database().await;
     let client = world.client();
-    let (stored, file) = (store(client, "", json!({"name": "db"})).await, export(client, "/1.0/instances/db").await);
+    let stored = store(client, "", json!({"name": "db"})).await;
+    let file = export(client, "/1.0/instances/db").await;
     let restored = client.post(&stored, json!({"name": "restored", "instance_only": true})).await;
     let imported = upload(client, INSTANCES, &[("x-lxd-name", "imported")], Body::from(file)).await;
     for (name, answer) in [("restored", restored), ("imported", imported)] {
@@ -197,7 +199,8 @@ async fn an_inherited_root_disk_is_inherited_again() {
             client.post(INSTANCES, json!({"name": "vm", "type": "virtual-machine", "source": {"type": "none"}})).await,
         )
         .await;
-    let (plain, vm) = (export(client, "/1.0/instances/plain").await, export(client, "/1.0/instances/vm").await);
+    let plain = export(client, "/1.0/instances/plain").await;
+    let vm = export(client, "/1.0/instances/vm").await;
     client.patch("/1.0/projects/q", json!({"config": {"limits.disk": "1GiB"}})).await.ok();
     import(client, &plain, "q", "large").await;
     import(client, &vm, "q", "vm").await;
@@ -386,7 +389,8 @@ async fn a_copy_keeps_its_own_volume_on_another_member() {
     let body = json!({"name": "db", "source": {"type": "none"}, "devices": {"data": mount("pgdata")}});
     client.done(client.post(&format!("{INSTANCES}?target=node1"), body).await).await;
     client.done(client.post("/1.0/instances/db/snapshots", json!({"name": "s0"})).await).await;
-    let (source, own) = (json!({"type": "copy", "source": "db", "refresh": true}), json!({"data": mount("own")}));
+    let source = json!({"type": "copy", "source": "db", "refresh": true});
+    let own = json!({"data": mount("own")});
     let copy = json!({"name": "trial", "source": source, "devices": own});
     client.done(client.post(&format!("{INSTANCES}?target=node2"), copy).await).await;
 
@@ -412,7 +416,8 @@ async fn a_writable_host_path_is_shared_only_on_request() {
     });
     let body = json!({"name": "db", "source": {"type": "none"}, "devices": devices});
     client.done(client.post(INSTANCES, body).await).await;
-    let (stored, file) = (store(client, "", json!({"name": "db"})).await, export(client, "/1.0/instances/db").await);
+    let stored = store(client, "", json!({"name": "db"})).await;
+    let file = export(client, "/1.0/instances/db").await;
     for (share_disks, expected) in [(false, &["/srv/docs"][..]), (true, &["/srv/data", "/srv/docs"][..])] {
         let [restored, imported, copied] =
             ["restored", "imported", "copied"].map(|name| format!("{name}-{share_disks}"));

@@ -85,7 +85,8 @@ async fn groups_are_edited_and_keep_their_members() {
 #[tokio::test]
 async fn permissions_follow_their_project_and_groups_their_certificate() {
     let world = World::of(1).await;
-    let (admin, address) = (world.client(), listen(&world, 0).await);
+    let admin = world.client();
+    let address = listen(&world, 0).await;
     tenant_project(&world, "old").await;
     let ann = member_of(&world, address, &[(Some("old"), "operator")]).await;
     admin.done(admin.post("/1.0/projects/old", json!({"name": "new"})).await).await;
@@ -113,7 +114,8 @@ async fn permissions_follow_their_project_and_groups_their_certificate() {
 #[tokio::test]
 async fn a_customer_restores_but_does_not_edit() {
     let world = World::of(1).await;
-    let (admin, address) = (world.client(), listen(&world, 0).await);
+    let admin = world.client();
+    let address = listen(&world, 0).await;
     world.create("c1", false).await;
     tenant_project(&world, "own").await;
     const VOLUME: &str = "/1.0/storage-pools/default/volumes/custom";
@@ -164,7 +166,8 @@ async fn only_editors_cancel_the_operations_of_others() {
 #[tokio::test]
 async fn a_project_manager_stays_within_restricted_projects() {
     let world = World::of(1).await;
-    let (admin, address) = (world.client(), listen(&world, 0).await);
+    let admin = world.client();
+    let address = listen(&world, 0).await;
     let panel = member_of(&world, address, &[(None, "project_manager")]).await;
     let project = |config: Value| json!({"name": "acme", "config": config});
     panel.post("/1.0/projects", project(json!({}))).await.error(403);
@@ -212,8 +215,8 @@ async fn a_project_manager_stays_within_restricted_projects() {
     assert_eq!(listed, json!([{"identifier": customer.fingerprint(), "role": "customer", "provider": "tls"}]));
 
     let staff = member_of(&world, address, &[(None, "viewer"), (Some("acme"), "viewer")]).await;
-    let (theirs, own) =
-        (format!("/1.0/auth/groups/{}", group_of(&staff)), format!("/1.0/auth/groups/{}", group_of(&panel)));
+    let theirs = format!("/1.0/auth/groups/{}", group_of(&staff));
+    let own = format!("/1.0/auth/groups/{}", group_of(&panel));
     panel.send(Method::PUT, &theirs, json!({})).await.error(404);
     panel.send(Method::PUT, &own, json!({})).await.error(403);
     panel.send(Method::PATCH, &format!("{TLS}/c"), json!({"groups": [group_of(&staff)]})).await.error(400);
@@ -244,7 +247,8 @@ async fn a_project_manager_stays_within_restricted_projects() {
 async fn streams_on_any_member_end_with_the_need() {
     let world = World::with_late_member(2, Duration::from_millis(20)).await;
     world.create_on("c1", true, "?target=node2").await;
-    let (admin, address) = (world.client(), listen(&world, 0).await);
+    let admin = world.client();
+    let address = listen(&world, 0).await;
     let ann = member_of(&world, address, &[(Some("default"), "customer")]).await;
     let mut events = ann.websocket("/1.0/events?type=lifecycle").await.unwrap();
     // The owner of the instance does not know the identity yet.
@@ -276,7 +280,8 @@ async fn events_name_only_the_tenant_itself() {
     world.client().post("/1.0/profiles", json!({"name": "theirs"})).await.ok();
     ann.post("/1.0/profiles", json!({"name": "own"})).await.ok();
     let mut heard = async || serde_json::from_str::<Value>(&next(&mut events).await.unwrap()).unwrap();
-    let (theirs, own) = (heard().await, heard().await);
+    let theirs = heard().await;
+    let own = heard().await;
     assert_eq!((&theirs["metadata"]["name"], theirs["metadata"].get("requestor")), (&json!("theirs"), None));
     assert_eq!(own["metadata"]["requestor"]["username"], json!(ann.fingerprint()));
 }
@@ -285,7 +290,8 @@ async fn events_name_only_the_tenant_itself() {
 async fn the_operation_of_an_administrator_shows_a_tenant_no_load() {
     const HIDDEN: &str = "node1: not enough memory";
     let world = World::of(2).await;
-    let (admin, ann) = (world.client(), tenant(&world, listen(&world, 1).await, "default").await);
+    let admin = world.client();
+    let ann = tenant(&world, listen(&world, 1).await, "default").await;
     let mut events = ann.websocket("/1.0/events?type=operation").await.unwrap();
     let started = admin.post("/1.0/instances", json!({"name": "nowhere1", "source": {"type": "none"}})).await;
     let url = started.json()["operation"].as_str().unwrap().to_owned();

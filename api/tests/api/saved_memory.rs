@@ -52,8 +52,10 @@ async fn a_vm_goes_on_with_its_memory_if_clients_say_so() {
     start(&world, json!({"migration.stateful": "true"})).await;
     assert_eq!(change(&world, json!({"action": "stop", "stateful": true})).await, Memory::Save);
     // Its owner reports that there is saved memory.
-    let (key, name) = ("volatile.last_state.memory", "0189f7ea-0b5c-7c3e-8f00-000000000001");
-    let (id, epoch) = (found(&world).id, found(&world).placement.owner().unwrap().1);
+    let key = "volatile.last_state.memory";
+    let name = "0189f7ea-0b5c-7c3e-8f00-000000000001";
+    let id = found(&world).id;
+    let epoch = found(&world).placement.owner().unwrap().1;
     let set = [(key.to_owned(), Some(name.to_owned()))].into();
     world.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await;
     let shown = client.get(URL).await.ok();

@@ -74,7 +74,8 @@ async fn backups_are_made_and_restored() {
     client.post(&format!("{NAS}/backups"), json!({"name": "c2"})).await.error(404);
     let all = stored(client).await;
     let shown: Vec<_> = all.iter().map(|one| (&one["name"], &one["type"], &one["incremental"])).collect();
-    let (container, custom) = (json!("container"), json!("custom"));
+    let container = json!("container");
+    let custom = json!("custom");
     assert_eq!(
         shown,
         [

@@ -16,7 +16,8 @@ const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
 fn waiting(world: &World, answer: &Answer) -> Value {
     assert_eq!(answer.code.as_u16(), 202, "{answer:?}");
     let begun = answer.json();
-    let (url, secrets) = (begun["operation"].as_str().unwrap(), &begun["metadata"]["metadata"]);
+    let url = begun["operation"].as_str().unwrap();
+    let secrets = &begun["metadata"]["metadata"];
     assert_eq!(begun["metadata"]["class"], "websocket");
     json!({
         "operation": format!("{},{url}", world.nodes[0].socket.display()),
@@ -34,7 +35,8 @@ async fn relay(worlds: [&World; 2], operations: [&Value; 2]) {
             let path = format!("{url}/websocket?secret={secret}");
             sockets.push(world.client().websocket(&path).await.unwrap().split());
         }
-        let ((to_second, from_second), (to_first, from_first)) = (sockets.pop().unwrap(), sockets.pop().unwrap());
+        let (to_second, from_second) = sockets.pop().unwrap();
+        let (to_first, from_first) = sockets.pop().unwrap();
         tokio::spawn(pass(from_first, to_second));
         tokio::spawn(pass(from_second, to_first));
     }
@@ -89,8 +91,10 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn instances_are_copied_and_refreshed_in_every_mode() {
-    let (near, far) = (World::of(2).await, World::of(1).await);
-    let (source, target) = (near.client(), far.client());
+    let near = World::of(2).await;
+    let far = World::of(1).await;
+    let source = near.client();
+    let target = far.client();
     // The client talks to another member than the one that has it.
     near.create_on("c1", true, "?target=node2").await;
     source.done(source.post("/1.0/instances/c1/snapshots", json!({"name": "s0"})).await).await;
@@ -98,7 +102,8 @@ async fn instances_are_copied_and_refreshed_in_every_mode() {
         let url = format!("{INSTANCES}/{mode}");
         let post = json!({"name": mode, "type": "container", "config": {"user.a": "b", "colour": "red"},
             "profiles": ["default", "lost"], "source": {"type": "migration", "refresh": true}});
-        let (sent, wanted) = ((format!("{INSTANCES}/c1"), json!({"name": "c1"})), (INSTANCES, post));
+        let sent = (format!("{INSTANCES}/c1"), json!({"name": "c1"}));
+        let wanted = (INSTANCES, post);
         for run in 0..2 {
             let mut wanted = wanted.clone();
             let root = json!({"type": "disk", "path": "/", "pool": "default", "size": format!("{}GiB", run + 1)});
@@ -131,8 +136,10 @@ async fn instances_are_copied_and_refreshed_in_every_mode() {
 
 #[tokio::test]
 async fn a_copy_does_not_share_a_disk_silently() {
-    let (near, far) = (World::of(1).await, World::of(1).await);
-    let (target, url) = (far.client(), "/1.0/instances/c1");
+    let near = World::of(1).await;
+    let far = World::of(1).await;
+    let target = far.client();
+    let url = "/1.0/instances/c1";
     let devices = |source: &str| json!({"data": {"type": "disk", "source": source, "path": "/data"}});
     near.create("c1", false).await;
     far.create("db", false).await;
@@ -176,8 +183,10 @@ async fn a_move_brings_everything_or_is_refused() {
 
 #[tokio::test]
 async fn volumes_are_copied_and_refreshed_in_every_mode() {
-    let (near, far) = (World::of(2).await, World::of(1).await);
-    let (source, target) = (near.client(), far.client());
+    let near = World::of(2).await;
+    let far = World::of(1).await;
+    let source = near.client();
+    let target = far.client();
     for (name, kind) in [("data", "filesystem"), ("disk", "block")] {
         let url = format!("{VOLUMES}/{name}");
         let wanted = json!({"name": name, "content_type": kind, "config": {"size": "1GiB"}});
@@ -206,8 +215,10 @@ async fn volumes_are_copied_and_refreshed_in_every_mode() {
 
 #[tokio::test]
 async fn what_cannot_be_copied_is_refused_on_both_sides() {
-    let (near, far) = (World::of(1).await, World::of(1).await);
-    let (source, target) = (near.client(), far.client());
+    let near = World::of(1).await;
+    let far = World::of(1).await;
+    let source = near.client();
+    let target = far.client();
     near.create("c1", true).await;
     far.create("taken", false).await;
     let refused = source.post("/1.0/instances/c1", json!({"migration": true, "live": true})).await.error(400);
@@ -248,14 +259,16 @@ async fn what_cannot_be_copied_is_refused_on_both_sides() {
 
 #[tokio::test]
 async fn another_server_brings_no_snapshots_that_the_project_blocks() {
-    let (near, far) = (World::of(1).await, World::of(1).await);
+    let near = World::of(1).await;
+    let far = World::of(1).await;
     let config = json!({"restricted": "true", "features.profiles": "false"});
     far.client().post("/1.0/projects", json!({"name": "lab", "config": config})).await.ok();
     near.create("a", false).await;
     let source = near.client();
     source.post(VOLUMES, json!({"name": "a"})).await.ok();
     for all in [INSTANCES, VOLUMES] {
-        let (from, to) = (format!("{all}/a"), format!("{all}?project=lab"));
+        let from = format!("{all}/a");
+        let to = format!("{all}?project=lab");
         source.done(source.post(&format!("{from}/snapshots"), json!({"name": "s0"})).await).await;
         let post = json!({"name": "a", "source": {"type": "migration"}});
         let [_, received] = copy("push", [&near, &far], (&from, json!({"name": "a"})), (&to, post)).await;

@@ -40,7 +40,8 @@ async fn secrets_are_for_the_client_that_asked() {
     let world = World::of(1).await;
     world.create("c1", true).await;
     let address = listen(&world, 0).await;
-    let (ann, bob) = (tenant(&world, address, "default").await, tenant(&world, address, "default").await);
+    let ann = tenant(&world, address, "default").await;
+    let bob = tenant(&world, address, "default").await;
     let mut heard = bob.websocket("/1.0/events?type=operation").await.unwrap();
     let (operation, metadata, paths) = exec(&ann, &["cat"]).await;
     assert_eq!((&metadata["environment"]["PASSWORD"], &metadata["command"]), (&json!("hunter2"), &json!(["cat"])));
@@ -71,9 +72,10 @@ async fn streams_end_with_the_trust() {
     world.create("c1", true).await;
     let address = listen(&world, 0).await;
     for (method, change) in [(Method::DELETE, json!(null)), (Method::PATCH, json!({"projects": []}))] {
-        let (ann, bob) = (tenant(&world, address, "default").await, tenant(&world, address, "default").await);
-        let (mut withdrawn, mut kept) =
-            (ann.websocket("/1.0/events").await.unwrap(), bob.websocket("/1.0/events?type=lifecycle").await.unwrap());
+        let ann = tenant(&world, address, "default").await;
+        let bob = tenant(&world, address, "default").await;
+        let mut withdrawn = ann.websocket("/1.0/events").await.unwrap();
+        let mut kept = bob.websocket("/1.0/events?type=lifecycle").await.unwrap();
         let (operation, _, paths) = exec(&ann, &["sleep", "60"]).await;
         let mut sockets = Vec::new();
         for path in &paths {

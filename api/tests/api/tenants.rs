@@ -50,7 +50,8 @@ async fn images_of_a_tenant_count_whether_or_not_it_shares_them() {
 async fn a_tenant_only_caches_downloads_in_the_default_project() {
     const IMAGES: &str = "/1.0/images?project=lab";
     let world = World::of(1).await;
-    let (client, tenant) = (world.client(), tenant(&world, json!({"features.images": "false"})).await);
+    let client = world.client();
+    let tenant = tenant(&world, json!({"features.images": "false"})).await;
     world.create_on("a", false, "?project=lab").await;
     world.remotes.images.lock().unwrap().insert("tiny".into(), b"tiny");
     let far = json!({"type": "image", "server": "https://far", "alias": "tiny"});
@@ -77,7 +78,8 @@ async fn a_tenant_only_caches_downloads_in_the_default_project() {
 #[tokio::test]
 async fn blocked_snapshots_arrive_on_no_path() {
     let world = World::of(1).await;
-    let (client, tenant) = (world.client(), tenant(&world, json!({})).await);
+    let client = world.client();
+    let tenant = tenant(&world, json!({})).await;
     world.create("a", false).await;
     client.post(VOLUMES, json!({"name": "a"})).await.ok();
     for all in [VOLUMES, "/1.0/instances"] {
@@ -152,7 +154,8 @@ async fn a_new_restricted_project_filters_its_interfaces() {
     const KEY: &str = "restricted.devices.nic.filtering";
     for (config, filters) in [(json!({}), "true"), (json!({KEY: "optional"}), "false")] {
         let world = World::of(1).await;
-        let (client, tenant) = (world.client(), tenant(&world, config).await);
+        let client = world.client();
+        let tenant = tenant(&world, config).await;
         let devices = json!({"eth0": {"type": "nic", "network": "basaltbr0", "security.mac_filtering": "false"}});
         let body = json!({"name": "a", "source": {"type": "none"}, "devices": devices});
         let mut answer = tenant.post("/1.0/instances?project=lab", body).await;
@@ -196,7 +199,8 @@ async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
 #[tokio::test]
 async fn the_policy_of_a_tenant_holds_for_pushes_and_copies() {
     let world = World::of(1).await;
-    let (client, tenant) = (world.client(), tenant(&world, json!({})).await);
+    let client = world.client();
+    let tenant = tenant(&world, json!({})).await;
     client.done(upload(&tenant, "/1.0/images", b"first".to_vec()).await).await;
     let export = format!("/1.0/images/{}/export?project=lab", basalt_port::secret::sha256(b"first"));
     client.done(tenant.post(&export, json!({"target": "https://far", "secret": "s"})).await).await;
@@ -283,7 +287,8 @@ async fn a_tenant_lists_and_restores_only_its_own_backups() {
 #[tokio::test]
 async fn what_a_disk_quota_does_not_bound_is_refused() {
     let world = World::of(1).await;
-    let (client, project) = (world.client(), "/1.0/projects/default");
+    let client = world.client();
+    let project = "/1.0/projects/default";
     let root = json!({"type": "disk", "path": "/", "pool": "default", "size": "1GiB"});
     client.patch("/1.0/profiles/default", json!({"devices": {"root": root}})).await.ok();
     let config = json!({"restricted": "true", "limits.disk": "9GiB"});

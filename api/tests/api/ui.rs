@@ -98,7 +98,8 @@ async fn browsers_neither_run_nor_store_what_the_api_returns() {
 #[tokio::test]
 async fn a_web_certificate_is_checked_and_leaves_that_of_the_api_alone() {
     let world = World::of(1).await;
-    let (client, before) = (world.client(), world.state().secrets.api_certificate.clone());
+    let client = world.client();
+    let before = world.state().secrets.api_certificate.clone();
     let [new, other] = ["new", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
     let good = json!({"certificate": new.cert.pem(), "key": new.signing_key.serialize_pem()});
     let put = async |body| client.put("/1.0/cluster/web-certificate", body).await;

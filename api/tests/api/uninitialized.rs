@@ -98,7 +98,8 @@ async fn reading_creates_no_cluster() {
 #[tokio::test]
 async fn only_its_setup_creates_a_cluster() {
     let world = World::fresh().await;
-    let (incus, admin) = (world.client().incus(), world.client().admin());
+    let incus = world.client().incus();
+    let admin = world.client().admin();
     let config = || json!({"config": {"user.a": "b"}});
     let pool = || json!({"name": "fast", "driver": "dir"});
     for refused in [
@@ -162,7 +163,8 @@ async fn what_belongs_to_no_project_needs_none() {
     let client = world.client();
     let server = ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"];
     for path in server.into_iter().chain(["/1.0/storage-pools", "/1.0/certificates", "/1.0/cluster/members"]) {
-        let (named, plain) = (client.get(&format!("{path}?project=new")).await, client.get(path).await);
+        let named = client.get(&format!("{path}?project=new")).await;
+        let plain = client.get(path).await;
         assert_eq!((named.code, named.code.as_u16()), (plain.code, 200), "{path}");
     }
     assert_eq!(client.get("/1.0?project=new").await.ok(), client.get("/1.0").await.ok());

@@ -145,7 +145,8 @@ async fn a_copy_from_another_server_can_be_refreshed() {
     let client = world.client();
     world.create("a", false).await;
     let read = client.get(A).await;
-    let (mut theirs, id) = (read.ok(), "2d8bbd10-6b1f-4b6a-a1b5-1d5b8c9c2f10");
+    let mut theirs = read.ok();
+    let id = "2d8bbd10-6b1f-4b6a-a1b5-1d5b8c9c2f10";
     let drawn = [(UUID, id), ("volatile.cloud-init.instance-id", id), (MAC, "00:16:3e:00:00:07"), (IDS, "0")];
     for (key, value) in drawn.into_iter().chain([("volatile.idmap.next", "[]"), ("user.a", "b")]) {
         theirs["config"][key] = json!(value);
@@ -162,14 +163,16 @@ async fn hardware_addresses_are_not_taken_from_other_instances() {
     let client = world.client();
     world.create("a", false).await;
     world.create("b", false).await;
-    let (a, b) = (client.get(A).await, client.get(B).await);
+    let a = client.get(A).await;
+    let b = client.get(B).await;
     // As the stock clients do after `copy --refresh`: the configuration of the source, the ETag of the copy.
     client.done(put_back(client, &b, B, &with(&a, "user.a", "b")).await).await;
     let now = config(client, B).await;
     assert_eq!((&now[MAC], &now[UUID]), (&b.ok()["config"][MAC], &b.ok()["config"][UUID]));
     assert_eq!(now["user.a"], "b");
     // One that the user names is refused.
-    let (b, taken) = (client.get(B).await, a.ok()["config"][MAC].clone());
+    let b = client.get(B).await;
+    let taken = a.ok()["config"][MAC].clone();
     assert!(put_back(client, &b, B, &with(&b, MAC, taken.as_str().unwrap())).await.error(409).contains("eth0"));
     client.done(put_back(client, &b, B, &with(&b, MAC, "00:16:3e:00:00:07")).await).await;
     assert_eq!(config(client, B).await[MAC], "00:16:3e:00:00:07");
@@ -193,7 +196,8 @@ async fn a_copy_keeps_its_identity_when_a_copied_snapshot_is_restored() {
         let found = state.instances.values().find(|i| i.name.as_str() == "b").unwrap();
         found.spec.config["volatile.uuid.generation"].clone()
     };
-    let (before, earlier) = (config(client, B).await, generation());
+    let before = config(client, B).await;
+    let earlier = generation();
     client.done(client.put(B, json!({"restore": "s"})).await).await;
     let after = config(client, B).await;
     assert_eq!((&after[UUID], &after[MAC]), (&before[UUID], &before[MAC]));

@@ -285,7 +285,8 @@ async fn iso_images_are_uploaded() {
 async fn members_have_volumes_of_the_same_name() {
     let world = World::of(2).await;
     let client = world.client();
-    let (on1, on2) = (format!("{DATA}?target=node1"), format!("{DATA}?target=node2"));
+    let on1 = format!("{DATA}?target=node1");
+    let on2 = format!("{DATA}?target=node2");
     client.post(&format!("{URL}?target=node2"), json!({"name": "data", "description": "second"})).await.ok();
     assert_eq!(client.get(DATA).await.ok()["location"], "node2", "only one has it");
     create(client, "data", json!({})).await;

@@ -137,7 +137,8 @@ async fn tenants_watch_only_their_projects_while_they_may() {
 #[tokio::test]
 async fn placements_are_planned_and_explained() {
     let world = World::of(2).await;
-    let (client, tenant) = (&world.nodes[1].client, tenant(&world, listen(&world, 0).await, "default").await);
+    let client = &world.nodes[1].client;
+    let tenant = tenant(&world, listen(&world, 0).await, "default").await;
     let new = |name: &str, memory: &str| json!({"name": name, "source": {"type": "none"}, "config": {"limits.memory": memory}});
     client.done(client.post("/1.0/instances?target=node1", new("web", "1GiB")).await).await;
     let plan = client.post("/1.0/instance-plan", new("db", "1GiB")).await.ok();
@@ -192,7 +193,8 @@ async fn history_follows_an_instance_and_is_deleted_with_it() {
     let world = World::of(2).await;
     let client = world.client();
     let [mut first, mut second] = [0, 1].map(|at| {
-        let (api, stores) = (&world.nodes[at].api, world.nodes.iter().map(|node| node.api.history()).collect());
+        let api = &world.nodes[at].api;
+        let stores = world.nodes.iter().map(|node| node.api.history()).collect();
         Recorder::new(api.service(), api.history(), Box::new(Stores(stores)))
     });
     let read = async |path: &str| serde_json::from_value::<History>(client.get(path).await.ok()).unwrap();

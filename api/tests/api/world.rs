@@ -232,7 +232,8 @@ impl World {
         let telemetry = Arc::new(FakeTelemetry::default());
         let remotes = Arc::new(FakeRemotes { directory: directory.path().join("images1"), ..FakeRemotes::default() });
         let peers = Arc::new(RouterPeers::default());
-        let (mut nodes, held) = (Vec::new(), Arc::<Mutex<Held>>::default());
+        let mut nodes = Vec::new();
+        let held = Arc::<Mutex<Held>>::default();
         // A node without a cluster would look for the address of the default route.
         let listen =
             if shared.view.borrow().initialised() { "0.0.0.0:8443" } else { "127.0.0.1:8443" }.parse().unwrap();
@@ -244,7 +245,8 @@ impl World {
             let volumes = Arc::new(FakeVolumes::new(cluster.clone()));
             let backups = Arc::new(FakeBackups::new(cluster.clone()));
             let images = Arc::new(DiskImages::new(directory.path().join(format!("images{number}"))));
-            let (own, transfers) = (Arc::new(cluster.clone()), Arc::new(HalfWay));
+            let own = Arc::new(cluster.clone());
+            let transfers = Arc::new(HalfWay);
             let tasks = TaskContext::new(own, images, remotes.clone(), transfers, shutdown.clone());
             let state_dir = directory.path().join(format!("state{number}"));
             std::fs::create_dir(&state_dir).unwrap();
@@ -318,7 +320,8 @@ impl World {
 /// Returns a copy of the state that follows the original with a delay.
 fn trail(original: &watch::Sender<StateView>, late: Duration) -> watch::Sender<StateView> {
     let copy = watch::Sender::new(original.borrow().clone());
-    let (mut changes, follower) = (original.subscribe(), copy.clone());
+    let mut changes = original.subscribe();
+    let follower = copy.clone();
     tokio::spawn(async move {
         while changes.changed().await.is_ok() {
             let next = changes.borrow_and_update().clone();
@@ -417,7 +420,8 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     }
     if let Some(restore) = instance.pending_restore() {
         let held = instance.report.clone()?;
-        let (phase, at) = (Phase::Stopped, basalt_port::clock::now());
+        let phase = Phase::Stopped;
+        let at = basalt_port::clock::now();
         let reason = instance.name.as_str().starts_with("full").then(|| "no space".to_owned());
         let report = Report { phase, request: restore.request, reason, at, ..held };
         return Some(Command::Instance(InstanceCommand::Report { id, report }));
@@ -446,7 +450,9 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
 /// another client changes the latter at the same time; `absent…` do not answer.
 fn followed(instance: &Instance) -> Option<Command> {
     let held = instance.current_report().filter(|report| matches!(report.phase, Phase::Running | Phase::Frozen))?;
-    let (id, generation, name) = (instance.id, instance.generation, instance.name.as_str());
+    let id = instance.id;
+    let generation = instance.generation;
+    let name = instance.name.as_str();
     if held.generation >= generation || name.starts_with("absent") {
         return None;
     }
@@ -466,7 +472,8 @@ fn followed(instance: &Instance) -> Option<Command> {
 fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Command> {
     let landing = on_its_way.target_epoch;
     if on_its_way.stage() == Some(LiveStage::Lost) && !on_its_way.plan.name.as_str().starts_with("full") {
-        let (snapshots, at) = (view.snapshots_of(id).map(|s| s.id).collect(), basalt_port::clock::now());
+        let snapshots = view.snapshots_of(id).map(|s| s.id).collect();
+        let at = basalt_port::clock::now();
         return Some(Command::Failover(FailoverCommand::Complete { id, target_epoch: landing, snapshots, at }));
     }
     Some(Command::Instance(match on_its_way.to {
@@ -495,7 +502,8 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
 
 /// Takes and deletes snapshots; those called `full…` fail.
 fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
-    let (instance, id) = (snapshot.instance(), snapshot.id);
+    let instance = snapshot.instance();
+    let id = snapshot.id;
     let (_, epoch) = view.instances.get(&instance)?.placement.owner()?;
     Some(Command::Snapshot(match snapshot.stage {
         Stage::Pending if snapshot.name.as_str().starts_with("full") => {

@@ -67,7 +67,8 @@ pub struct Bundle {
 impl Finding {
     /// Returns a finding that concerns no member in particular.
     pub fn new(severity: &str, check: &str, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        let (severity, station) = (severity.to_owned(), check.to_owned());
+        let severity = severity.to_owned();
+        let station = check.to_owned();
         Finding { severity, station, location: String::new(), what: what.into(), remedy: remedy.into() }
     }
 
@@ -111,7 +112,10 @@ impl Checkup {
             text.push_str(&wrapped(&format!("Passed: {}", passed.join(", ")), ["", "  "], COLUMNS));
         }
         let count = |severity: &str| self.findings.iter().filter(|finding| finding.severity == severity).count();
-        let (hosts, errors, warnings, notes) = (self.hosts.len(), count(ERROR), count(WARNING), count(NOTE));
+        let hosts = self.hosts.len();
+        let errors = count(ERROR);
+        let warnings = count(WARNING);
+        let notes = count(NOTE);
         text + &format!("Hosts checked: {hosts}, errors: {errors}, warnings: {warnings}, notes: {notes}\n")
     }
 }

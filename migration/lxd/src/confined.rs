@@ -121,7 +121,8 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=4m"))?;
     for name in SYSTEM {
-        let (from, to) = (Path::new("/").join(name), root.join(name));
+        let from = Path::new("/").join(name);
+        let to = root.join(name);
         match from.symlink_metadata() {
             Ok(found) if found.is_symlink() => symlink(std::fs::read_link(&from)?, &to)?,
             Ok(found) if found.is_dir() => bind(&from, &to, closed | MsFlags::MS_RDONLY)?,

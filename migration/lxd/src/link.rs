@@ -54,7 +54,8 @@ impl NodeMigrations {
             Transport::Dialled(peer) => {
                 let access = self.remotes.access(&peer.certificate, &peer.policy).await?;
                 let open = |secret: String| {
-                    let (peer, access) = (&peer, &access);
+                    let peer = &peer;
+                    let access = &access;
                     async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }
                 };
                 // In this order: some servers wait for the first one only so long.

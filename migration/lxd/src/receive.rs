@@ -184,7 +184,8 @@ impl std::fmt::Debug for Content {
 #[async_trait]
 impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, incoming_volumes) = (self.id, Arc::clone(&self.transfer.incoming_volumes));
+        let id = self.id;
+        let incoming_volumes = Arc::clone(&self.transfer.incoming_volumes);
         incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
@@ -277,18 +278,19 @@ impl Content {
         }
         let mut keep = refresh;
         for (snapshot, ids) in self.snapshots.clone().into_iter().zip(of_snapshots) {
-            self.state(build, (to, keep), &ids, 1).await?;
+            self.state(build, to, keep, &ids, 1).await?;
             build.snapshot(snapshot, snapshot.into()).await?;
             keep = true;
         }
         let times = if self.transfer.answer.comes_twice() { 2 } else { 1 };
-        self.state(build, (to, keep), &main, times).await
+        self.state(build, to, keep, &main, times).await
     }
 
     async fn state(
         &self,
         build: &mut dyn Build,
-        (to, keep): (&NewVolume, bool),
+        to: &NewVolume,
+        keep: bool,
         ids: &Ids,
         times: usize,
     ) -> Result<(), StepError> {
@@ -309,7 +311,7 @@ impl Content {
         let count = |bytes| add(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {
             for _ in 0..times {
-                tree::receive(&self.transfer.rsync, files, (&attached, self.transfer.payload_kind), features, &count)
+                tree::receive(&self.transfer.rsync, files, &attached, self.transfer.payload_kind, features, &count)
                     .await?;
             }
         }

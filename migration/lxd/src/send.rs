@@ -65,7 +65,7 @@ impl Source<'_> {
         let Payload { payload_kind, volume, point, .. } = self.payload;
         let (epoch, store, held) = self.node.sender.start_export(*volume, *point).await.map_err(refused)?;
         let form = form(*payload_kind);
-        let offer = self.offer(&store, (form, epoch)).await?;
+        let offer = self.offer(&store, form, epoch).await?;
         header::send(control, &offer).await.map_err(lost)?;
         let answer = tokio::time::timeout(TIMEOUT, header::receive(control)).await;
         let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
@@ -82,11 +82,11 @@ impl Source<'_> {
                 drop(held);
                 supervised(control, &answer, self.session(epoch, files)).await
             }
-            None => supervised(control, &answer, self.states(&store, (form, &answer), files)).await,
+            None => supervised(control, &answer, self.states(&store, form, &answer, files)).await,
         }
     }
 
-    async fn offer(&self, store: &Store, (form, epoch): (Form, Epoch)) -> Result<Header, PortError> {
+    async fn offer(&self, store: &Store, form: Form, epoch: Epoch) -> Result<Header, PortError> {
         let Payload { payload_kind, volume, point, snapshots, config, runs, .. } = self.payload;
         let of_snapshots = match payload_kind {
             PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(of_instance).collect(),
@@ -125,12 +125,7 @@ impl Source<'_> {
     }
 
     /// Sends each snapshot that is wanted, and the volume itself.
-    async fn states(
-        &self,
-        store: &Store,
-        (form, answer): (Form, &Header),
-        files: &mut Socket,
-    ) -> Result<(), PortError> {
+    async fn states(&self, store: &Store, form: Form, answer: &Header, files: &mut Socket) -> Result<(), PortError> {
         let Payload { point, snapshots, config, runs, .. } = self.payload;
         let names = match self.payload.payload_kind {
             PayloadKind::Container | PayloadKind::Vm => {
@@ -166,7 +161,7 @@ impl Source<'_> {
                      cannot know: copy it without snapshots";
                 return Err(PortError::Invalid(why.into()));
             }
-            self.state(&view, (form, answer.features(form)), files).await?;
+            self.state(&view, form, answer.features(form), files).await?;
         }
         Ok(())
     }
@@ -189,7 +184,8 @@ impl Source<'_> {
     async fn state(
         &self,
         view: &TreeView,
-        (form, features): (Form, Features),
+        form: Form,
+        features: Features,
         files: &mut Socket,
     ) -> Result<(), PortError> {
         let directory = view.volume();
@@ -345,7 +341,8 @@ mod tests {
 
     #[test]
     fn a_refusal_has_its_reason() {
-        let (lxd, basalt) = (Header::default(), Header { session: Some(Offer::default()), ..Header::default() });
+        let lxd = Header::default();
+        let basalt = Header { session: Some(Offer::default()), ..Header::default() };
         assert!(judged(&lxd, None).is_ok() && judged(&basalt, None).is_err());
         assert!(judged(&basalt, Some(Verdict { success: true, why: None })).is_ok());
         assert!(judged(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));

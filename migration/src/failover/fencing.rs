@@ -84,8 +84,11 @@ pub async fn run(agent: Arc<dyn Agent>) {
     let ctx = agent.migration();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut may_run, mut fault) = (false, None);
-    let (mut bound, mut locked, mut seen) = (BTreeSet::<InstanceId>::new(), Locked::new(), None);
+    let mut may_run = false;
+    let mut fault = None;
+    let mut bound = BTreeSet::<InstanceId>::new();
+    let mut locked = Locked::new();
+    let mut seen = None;
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
@@ -129,7 +132,9 @@ pub async fn run(agent: Arc<dyn Agent>) {
 
 /// Reports to the cluster which guests are killed when the lease expires. Ends at shutdown.
 pub async fn notify(agent: Arc<dyn Agent>) {
-    let (ctx, mut reported, mut ran) = (agent.migration(), None, false);
+    let ctx = agent.migration();
+    let mut reported = None;
+    let mut ran = false;
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,

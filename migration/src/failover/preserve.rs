@@ -136,7 +136,7 @@ async fn register(
         id,
         pool: pool.clone(),
         project: view.volume_project(project),
-        name: free_name(view, (pool, ctx.me), (project, old), epoch)?,
+        name: free_name(view, pool, ctx.me, project, old, epoch)?,
         owner: ctx.me,
         epoch: Epoch(1),
         content,
@@ -165,13 +165,16 @@ fn scrambled(id: VolumeId) -> VolumeId {
 /// Returns a name that no volume on this member has: an instance or volume of the same name may have been lost, too.
 fn free_name(
     view: &ClusterState,
-    (pool, me): (&PoolName, NodeId),
-    (project, old): (&ProjectName, &str),
+    pool: &PoolName,
+    me: NodeId,
+    project: &ProjectName,
+    old: &str,
     epoch: Epoch,
 ) -> Result<VolumeName, StepError> {
     // Names have at most 128 characters.
     let first = format!("{old:.100}-lost-{epoch}");
-    let (mut name, mut number) = (first.clone(), 1);
+    let mut name = first.clone();
+    let mut number = 1;
     loop {
         let found = VolumeName::new(name.as_str()).map_err(|why| StepError::Refused(why.to_string()))?;
         if !view.volumes_named(pool, project, &found).any(|volume| volume.owner == me) {
@@ -190,27 +193,29 @@ mod tests {
 
     #[test]
     fn a_volume_that_is_lost_again_and_again_gets_new_ids_and_valid_names() {
-        let (state, mut volume) = (ClusterState::default(), testing::volume("default", "data"));
+        let state = ClusterState::default();
+        let mut volume = testing::volume("default", "data");
         volume.id = "01a2c707-49d2-76b1-8edd-a5d84c323d56".parse().unwrap();
         let mut ids = BTreeSet::from([volume.id]);
         for _ in 0..30 {
             volume.id = VolumeId::abandoned(scrambled(volume.id), Epoch(1));
             assert!(ids.insert(volume.id) && !volume.id.is_standby());
             volume.name =
-                free_name(&state, (&volume.pool, NodeId(1)), (&volume.project, volume.name.as_str()), Epoch(1))
-                    .unwrap();
+                free_name(&state, &volume.pool, NodeId(1), &volume.project, volume.name.as_str(), Epoch(1)).unwrap();
         }
     }
 
     #[test]
     fn the_disks_of_two_instances_of_the_same_name_are_kept() {
-        let (mut state, web) = (ClusterState::default(), testing::instance("web"));
+        let mut state = ClusterState::default();
+        let web = testing::instance("web");
         let earlier = testing::volume("default", "web-lost-1");
-        let (pool, project, name) = (earlier.pool.clone(), earlier.project.clone(), earlier.name.clone());
+        let pool = earlier.pool.clone();
+        let project = earlier.project.clone();
+        let name = earlier.name.clone();
         state.volume_names.insert((pool.clone(), project, name, earlier.owner), earlier.id);
         state.volumes.insert(earlier.id, earlier);
-        let named =
-            |me, epoch| free_name(&state, (&pool, me), (&web.project, "web"), Epoch(epoch)).unwrap().to_string();
+        let named = |me, epoch| free_name(&state, &pool, me, &web.project, "web", Epoch(epoch)).unwrap().to_string();
         assert_eq!(named(NodeId(1), 1), "web-lost-1-2");
         assert_eq!([named(NodeId(1), 3), named(NodeId(2), 1)], ["web-lost-3", "web-lost-1"]);
     }

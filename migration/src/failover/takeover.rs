@@ -14,11 +14,14 @@ pub(crate) async fn complete(
     instance: &Instance,
     moving: &Move,
 ) -> Result<FailoverCommand, StepError> {
-    let (group, mut snapshots) = (view.moving_group(instance), Vec::new());
+    let group = view.moving_group(instance);
+    let mut snapshots = Vec::new();
     for id in group.ids().filter(|id| !view.is_shared_volume(*id)).collect::<Vec<_>>() {
         let pool = view.pool_of(id).ok_or("the instance has no root disk")?;
         snapshots.extend(ctx.pools.get(&pool)?.snapshots.list(id).await?);
     }
-    let (id, target_epoch, at) = (instance.id, moving.target_epoch, ctx.clock.now());
+    let id = instance.id;
+    let target_epoch = moving.target_epoch;
+    let at = ctx.clock.now();
     Ok(FailoverCommand::Complete { id, target_epoch, snapshots: snapshots.into_iter().collect(), at })
 }

@@ -121,7 +121,8 @@ impl Guard {
     async fn start(&self, order: &[u8]) -> io::Result<pipe::Sender> {
         let log = self.settings.state_dir.join("guard.log");
         let log = tokio::fs::File::options().create(true).append(true).open(log).await?.into_std().await;
-        let ((reader, writer), (answer, reported)) = (io::pipe()?, io::pipe()?);
+        let (reader, writer) = io::pipe()?;
+        let (answer, reported) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
@@ -209,7 +210,8 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
 async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_dir: &Path) -> io::Result<()> {
     let mut is_alone = false;
     // Since when which guests are killed, and when that is due again.
-    let (mut over, mut due): (Option<(Instant, BTreeSet<InstanceId>)>, _) = (None, Instant::now());
+    let mut over: Option<(Instant, BTreeSet<InstanceId>)> = None;
+    let mut due = Instant::now();
     while !order.guests.is_empty() {
         tokio::select! {
             line = orders.next_line(), if !is_alone => match line?.map(|line| serde_json::from_str(&line)) {

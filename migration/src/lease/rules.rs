@@ -125,7 +125,8 @@ impl Grants {
                 held.members.values_mut().for_each(|member| member.closed = false);
             }
             None => {
-                let (former, members) = (recorded, BTreeMap::new());
+                let former = recorded;
+                let members = BTreeMap::new();
                 self.term = Some(Term { number: term, since: now, resumed: now, former, recorded, version, members });
             }
         }
@@ -302,7 +303,8 @@ mod tests {
 
     #[test]
     fn guests_are_down_before_the_lease_ends() {
-        let (asked, grant) = (SECOND * 100, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(3) });
+        let asked = SECOND * 100;
+        let grant = Grant { lease_ms: 9000, length_ms: 10_000, version: Version(3) };
         let mut lease = Lease::default();
         assert_eq!(lease.permission(asked), Permission::Unknown);
         lease.renew(grant, asked);

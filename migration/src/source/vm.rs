@@ -49,7 +49,8 @@ fn channels(connected: &Connected) -> Option<Channels> {
 /// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
 fn lines(mut connected: Connected, copies_root: bool, volumes: Vec<String>) -> Option<Lines> {
     let chosen = channels(&connected)?;
-    let (memory, disk) = (connected.remove(&Line::Memory(chosen))?, connected.remove(&Line::Disk));
+    let memory = connected.remove(&Line::Memory(chosen))?;
+    let disk = connected.remove(&Line::Disk);
     let channels = (0..chosen.count).map(|number| connected.remove(&Line::Channel(number))).collect::<Option<_>>()?;
     let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
     let volumes = volumes.into_iter().enumerate().map(line).collect::<Option<_>>()?;
@@ -182,7 +183,7 @@ async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(
     let vm = engine.send(instance.id, lines, pause).await?;
     let copying = Copying::begin(ctx, instance.id.into(), allowed);
     let rate = rate(&ctx.cluster.view(), &instance, &moving);
-    approach(ctx, (instance.id, &*vm), copying, rate).await?;
+    approach(ctx, instance.id, &*vm, copying, rate).await?;
     ctx.cluster.propose(advance(migration_id, LiveStage::Paused)).await?;
     let late = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
     // Once for its memory, and once for its disk.
@@ -208,7 +209,8 @@ async fn copy(vm: &dyn Sending, rate: Option<u64>) -> Result<Duration, StepError
 /// Sends the VM until little of it is left, and it is paused.
 async fn approach(
     ctx: &Context,
-    (id, vm): (InstanceId, &dyn Sending),
+    id: InstanceId,
+    vm: &dyn Sending,
     mut copying: Copying<'_>,
     rate: Option<u64>,
 ) -> Result<(), StepError> {

@@ -67,23 +67,24 @@ impl Receiving<'_> {
     /// Brings the state. Takes and returns the last time that streams did not fit.
     pub(super) async fn bring(&self, ctx: &Context, last: Option<Unfit>) -> Result<Option<Unfit>, StepError> {
         let (store, pool) = self.place;
-        let (epoch, refresh) = (self.to.epoch, self.found.is_some());
+        let epoch = self.to.epoch;
+        let refresh = self.found.is_some();
         let is_zfs = ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
         if !is_zfs || store.native.is_none() {
-            self.fetch(ctx, (epoch, refresh), StreamFormat::Any).await?;
+            self.fetch(ctx, epoch, refresh, StreamFormat::Any).await?;
             return Ok(None);
         }
         let since = ctx.clock.now();
         let last = last.filter(|last| last.lasts(since, self.snapshots));
         if last.as_ref().is_some_and(|last| last.is_compared) {
-            self.fetch(ctx, (epoch, refresh), StreamFormat::Changes).await?;
+            self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
             return Ok(last);
         }
         match self.stream(ctx, last.is_none()).await? {
             Some(Sent::Changes) => Ok(last),
             Some(Sent::Again) => Ok(Some(Unfit { since, is_compared: false, snapshots: BTreeSet::new() })),
             None => {
-                self.fetch(ctx, (epoch, refresh), StreamFormat::Changes).await?;
+                self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
                 Ok(Some(Unfit { since, is_compared: true, snapshots: self.snapshots.clone() }))
             }
         }
@@ -96,7 +97,7 @@ impl Receiving<'_> {
             if sent == Sent::Again && !self.has_space().await? {
                 continue;
             }
-            match self.fetch(ctx, (epoch, refresh), StreamFormat::Native).await {
+            match self.fetch(ctx, epoch, refresh, StreamFormat::Native).await {
                 Ok(()) => return Ok(Some(sent)),
                 Err(Error::Unfit) => tokio::time::sleep(PAUSE).await,
                 // Others have needed the space in the meantime.
@@ -107,8 +108,9 @@ impl Receiving<'_> {
         Ok(None)
     }
 
-    async fn fetch(&self, ctx: &Context, (epoch, refresh): (Epoch, bool), way: StreamFormat) -> Result<(), Error> {
-        let ((store, pool), to) = (self.place, NewVolume { epoch, ..*self.to });
+    async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, way: StreamFormat) -> Result<(), Error> {
+        let (store, pool) = self.place;
+        let to = NewVolume { epoch, ..*self.to };
         let store = match way {
             StreamFormat::Native => noted(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),

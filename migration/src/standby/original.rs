@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn each_restore_and_each_owner_begins_a_history() {
-        let (mut state, mut data) = (ClusterState::default(), testing::volume("default", "data"));
+        let mut state = ClusterState::default();
+        let mut data = testing::volume("default", "data");
         state.pools.insert(data.pool.clone(), testing::pool("default"));
         let histories = [(1, 0), (1, 7), (2, 0)].map(|(epoch, restores)| {
             (data.epoch, data.job.number) = (Epoch(epoch), restores);

@@ -28,7 +28,9 @@ struct Noted {
 
 /// Returns the same pool, with such streams.
 pub(super) fn noted(ctx: &Context, instance: InstanceId, store: &Store) -> Store {
-    let (view, now, pools) = (ctx.cluster.view(), Moment::now(&ctx.clock), ctx.pools.clone());
+    let view = ctx.cluster.view();
+    let now = Moment::now(&ctx.clock);
+    let pools = ctx.pools.clone();
     let taken = view.snapshots_of(instance).filter_map(|snapshot| {
         let disk = Disk::of_snapshot(view.instances.get(&instance)?, snapshot);
         Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
@@ -105,10 +107,13 @@ mod tests {
     #[tokio::test]
     async fn a_copy_is_as_old_as_the_snapshot_that_it_goes_back_to() {
         let dir = tempfile::tempdir().unwrap();
-        let (state_dir, member) = (dir.path().to_owned(), MemberName::new("node1").unwrap());
+        let state_dir = dir.path().to_owned();
+        let member = MemberName::new("node1").unwrap();
         let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member, engine: None }));
-        let (web, now) = (testing::instance("web"), Moment::now(&Clock::default()));
-        let (instance, disk) = (web.id, Disk::of(&web));
+        let web = testing::instance("web");
+        let now = Moment::now(&Clock::default());
+        let instance = web.id;
+        let disk = Disk::of(&web);
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.earlier(Timestamp(7));
         pools.copies.rewind(instance, (disk, now)).await;

@@ -31,7 +31,8 @@ pub async fn run(agent: Arc<dyn Agent>) {
     let ctx = agent.migration();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut keeper, mut rounds) = (Keeper::default(), FuturesUnordered::new());
+    let mut keeper = Keeper::default();
+    let mut rounds = FuturesUnordered::new();
     loop {
         // Cancelling any arm loses nothing: pending rounds stay in `rounds`.
         tokio::select! {
@@ -132,7 +133,8 @@ struct Keeper(BTreeMap<InstanceId, Kept>);
 impl Keeper {
     /// Takes over which copies this member has to keep.
     fn follow(&mut self, ctx: &Context, view: &ClusterState) {
-        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock)));
+        let now = Instant::now();
+        let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
         let mut kept = std::mem::take(&mut self.0);
         for id in view.standbys_on(ctx.me) {
             // A copy is due at once unless it is known to be of the present disk.
@@ -149,7 +151,8 @@ impl Keeper {
 
     /// Returns the copies to bring up to date now. Those that wait for the longest time come first.
     fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<Begun> {
-        let (now, pools) = (Instant::now(), ctx.pools.space());
+        let now = Instant::now();
+        let pools = ctx.pools.space();
         let space = |id: InstanceId| {
             let pool = view.pool_of(id.into());
             pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
@@ -198,7 +201,8 @@ impl Keeper {
 
     /// Publishes how old the copies are, and which are late.
     fn notify(&self, ctx: &Context, view: &ClusterState) {
-        let (ages, mut late) = (ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock)), BTreeMap::new());
+        let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
+        let mut late = BTreeMap::new();
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };
@@ -272,7 +276,8 @@ mod tests {
 
     #[test]
     fn first_copies_leave_a_place_to_the_others() {
-        let (now, ids) = (Instant::now(), [1, 2, 3, 4, 5].map(|id| InstanceId(uuid::Uuid::from_u128(id))));
+        let now = Instant::now();
+        let ids = [1, 2, 3, 4, 5].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
         let mut keeper = Keeper(ids.map(|id| (id, Kept::new(now, None))).into());
         for id in &ids[3..] {
             keeper.0.get_mut(id).unwrap().look(true);
@@ -302,7 +307,8 @@ mod tests {
 
     #[test]
     fn what_has_failed_does_not_wait_for_the_next_day() {
-        let (begun, day) = (Instant::now(), MINUTE * 60 * 24);
+        let begun = Instant::now();
+        let day = MINUTE * 60 * 24;
         for (why, pause) in [(StepError::PeerGone("gone".into()), RETRY), (StepError::NoSpace("full".into()), FULL)] {
             let mut failed = copy(begun);
             failed.end(begun, Err(why));

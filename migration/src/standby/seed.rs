@@ -27,7 +27,8 @@ pub(crate) async fn begin(
     if is_lost && ctx.pools.copies.is_replaced(instance) {
         return Err("its disk was replaced after the standby copy on this member was made".into());
     }
-    let (group, copies) = (view.moving_group(instance), &ctx.pools.copies);
+    let group = view.moving_group(instance);
+    let copies = &ctx.pools.copies;
     let mut state = None;
     if is_lost && !group.volumes.is_empty() {
         let round = copies.round(&group);

@@ -43,7 +43,8 @@ pub(super) struct Update<'a> {
 impl<'a> Update<'a> {
     /// Locks and inspects a copy. With `together`, it is only usable with other copies from the same round.
     pub(super) async fn begin(ctx: &'a Context, original: &'a Original, together: bool) -> Result<Self, StepError> {
-        let (id, store) = (VolumeId::standby(original.id, ctx.me), ctx.pools.get(&original.pool)?);
+        let id = VolumeId::standby(original.id, ctx.me);
+        let store = ctx.pools.get(&original.pool)?;
         let _held = ctx.pools.lock(id).write().await;
         let found = store.volumes.find(id).await?.filter(|found| found.complete);
         if found.is_none() {
@@ -58,8 +59,10 @@ impl<'a> Update<'a> {
         let continues = holds_round || !original.kind.copies_at_once();
         let found = found.filter(|found| continues || is_same_history(found.epoch, original.history()));
         let unfit = former.as_ref().filter(|_| found.is_some()).and_then(|former| former.unfit.clone());
-        let (had, next) = (store.snapshots.list(id).await?, Copied { disk: original.disk, state, unfit });
-        let (kept, moment) = (BTreeSet::new(), Moment::now(&ctx.clock));
+        let had = store.snapshots.list(id).await?;
+        let next = Copied { disk: original.disk, state, unfit };
+        let kept = BTreeSet::new();
+        let moment = Moment::now(&ctx.clock);
         // An earlier release would keep the guests paused for the whole copy.
         let owner_copies = original.kind == PoolKind::Dir
             && original.content == Content::Files
@@ -101,7 +104,8 @@ impl<'a> Update<'a> {
 
     /// Fetches what the copy is missing.
     pub(super) async fn fetch(&mut self, view: &ClusterState) -> Result<(), StepError> {
-        let (ctx, original) = (self.ctx, self.original);
+        let ctx = self.ctx;
+        let original = self.original;
         let selection = self.select(view)?;
         let root = view.instances.get(&InstanceId(original.id.0));
         let is_current = original.content == Content::Iso && self.former.is_some()
@@ -111,12 +115,14 @@ impl<'a> Update<'a> {
             return Ok(());
         }
         self.kept.extend(selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next.state));
-        let ((node, epoch), pool) = (original.owner, &original.pool);
+        let (node, epoch) = original.owner;
+        let pool = &original.pool;
         let source = Source { node, pool: pool.clone(), volume: original.id, epoch, selection, runs: false };
         let stamp = self.found.as_ref().map_or_else(|| original.history(), |found| found.epoch);
         let to =
             NewVolume { replaces: true, follows: true, ..NewVolume::custom(self.id, stamp, original.content, None) };
-        let (place, found) = ((&self.store, pool), self.found.as_ref());
+        let place = (&self.store, pool);
+        let found = self.found.as_ref();
         let incoming = Receiving { source: &source, place, to: &to, found, snapshots: &self.kept };
         let brought = incoming.bring(ctx, self.next.unfit.clone()).await;
         // ZFS drops states when a copy is rolled back or sent again.

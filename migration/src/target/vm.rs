@@ -51,7 +51,7 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
 /// Asks the source for the VM's description, and checks whether the VM can resume here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
     let plan = &moving.plan;
-    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
+    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, &plan.project, &plan.spec) {
         return Err(StepError::Refused(why));
     }
     let description = ctx.vms.describe(moving.from, migration_id(instance, moving)).await?;
@@ -74,7 +74,8 @@ pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -
 /// another way.
 pub(super) async fn take_over(
     agent: &Arc<dyn Agent>,
-    (instance, moving): (&Instance, &Move),
+    instance: &Instance,
+    moving: &Move,
     over: impl Future<Output = ()>,
 ) -> Result<(), StepError> {
     let ctx = agent.migration();

@@ -39,9 +39,11 @@ impl<'a> MovingVolumes<'a> {
     pub(super) async fn find(
         agent: &'a dyn Agent,
         view: &'a ClusterState,
-        (instance, moving): (&Instance, &Move),
+        instance: &Instance,
+        moving: &Move,
     ) -> Result<Self, StepError> {
-        let (ctx, mut volumes) = (agent.migration(), Vec::new());
+        let ctx = agent.migration();
+        let mut volumes = Vec::new();
         for record in view.volumes_moving_with(instance.id) {
             if let Some(pool) = view.pools.get(&record.pool) {
                 agent.wait_for_pool(pool).await;
@@ -87,7 +89,8 @@ impl<'a> MovingVolumes<'a> {
             let before = needed.entry(pool).or_default();
             let free = space.total.saturating_sub(space.used).saturating_sub(*before);
             if bytes > free {
-                let (bytes, free) = (size(bytes as f64), size(free as f64));
+                let bytes = size(bytes as f64);
+                let free = size(free as f64);
                 let why = format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free}");
                 return Err(StepError::NoSpace(why));
             }
@@ -104,11 +107,12 @@ impl<'a> MovingVolumes<'a> {
             if *has && record.content == Content::Iso {
                 continue;
             }
-            let (source, progress) = (Source { runs, ..source.clone() }, Progress::new());
+            let source = Source { runs, ..source.clone() };
+            let progress = Progress::new();
             // Users ask how far the instance is.
             let _shown = ctx.pools.transfers.show(self.instance.into(), &progress);
             let _held = ctx.pools.lock(record.id).write().await;
-            let brought = bring(&ctx.transfers, &source, (store, &record.pool), to, *has, &progress).await;
+            let brought = bring(&ctx.transfers, &source, store, &record.pool, to, *has, &progress).await;
             brought.map_err(|why| why.of_volume(&record.name))?;
             *has = true;
         }
@@ -123,7 +127,8 @@ impl<'a> Receiving<'a> {
         record: &'a CustomVolume,
         moving: &Move,
     ) -> Result<Self, StepError> {
-        let (id, epoch) = (record.id, moving.target_epoch);
+        let id = record.id;
+        let epoch = moving.target_epoch;
         let store = ctx.pools.get(&record.pool)?;
         // Its own task may be removing what an earlier move has left.
         let _held = ctx.pools.lock(id).write().await;

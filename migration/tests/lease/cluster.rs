@@ -112,15 +112,21 @@ fn version(entry: usize) -> Version {
 
 impl Cluster {
     pub(crate) fn new(seed: u64) -> Self {
-        let (mut random, zero) = (StdRng::seed_from_u64(seed), Instant::now());
+        let mut random = StdRng::seed_from_u64(seed);
+        let zero = Instant::now();
         let count: usize = random.random_range(3..=5);
         let mut members: Vec<Member> = (0..count).map(|_| Member::new(zero, &mut random)).collect();
         members.iter_mut().for_each(|member| member.restart(0));
         let length = Duration::from_secs(random.random_range(5..=20));
         let first = State { length, owner: 0, epoch: 1, is_guarded: false, round: (0, 0), recorded: Duration::ZERO };
-        let (obeys, agenda) = (random.random_bool(0.5), BinaryHeap::new());
-        let (log, leader, trace) = (vec![first], (1, 0), Vec::new());
-        let (ran, takeovers, gap) = (0, 0, u64::MAX);
+        let obeys = random.random_bool(0.5);
+        let agenda = BinaryHeap::new();
+        let log = vec![first];
+        let leader = (1, 0);
+        let trace = Vec::new();
+        let ran = 0;
+        let takeovers = 0;
+        let gap = u64::MAX;
         let mut cluster =
             Cluster { seed, random, agenda, members, log, leader, obeys, ran, takeovers, gap, stops: 0, trace };
         for at in 0..count {
@@ -250,7 +256,9 @@ impl Cluster {
 
     /// Learns who leads, and what is in the log.
     fn hear(&mut self, now: u64, at: usize) {
-        let (can_propose, newest, leader) = (self.can_propose(now, at), self.last().0, self.leader);
+        let can_propose = self.can_propose(now, at);
+        let newest = self.last().0;
+        let leader = self.leader;
         let member = &mut self.members[at];
         if can_propose {
             (member.leader, member.applied) = (Some(leader), newest);
@@ -270,7 +278,8 @@ impl Cluster {
         };
         let Some(term) = self.term(leader) else { return };
         let grantor = &mut self.members[leader];
-        let (here, confirmed) = (grantor.instant(now), grantor.instant(grantor.confirmed));
+        let here = grantor.instant(now);
+        let confirmed = grantor.instant(grantor.confirmed);
         let granted = grantor.grants.grant(node(at), term, here - confirmed, here);
         if let Some(grant) = granted.filter(|_| !is_lost) {
             self.members[at].lease.renew(grant, asked);
@@ -279,7 +288,8 @@ impl Cluster {
 
     /// The agent first notifies its guard of when the guest must be dead, then the cluster that others may take over.
     fn order(&mut self, now: u64, at: usize) {
-        let (can_propose, (_, last)) = (self.can_propose(now, at), self.last());
+        let can_propose = self.can_propose(now, at);
+        let (_, last) = self.last();
         let member = &mut self.members[at];
         let Some(kill_at) = member.lease.killed_at() else { return };
         let known = self.log[member.applied];
@@ -293,7 +303,8 @@ impl Cluster {
 
     fn look_after(&mut self, now: u64, at: usize) {
         let member = &self.members[at];
-        let (is_owner, runs) = (self.log[member.applied].owner == at, member.ends > now);
+        let is_owner = self.log[member.applied].owner == at;
+        let runs = member.ends > now;
         let lacks_guard = self.log[member.applied].is_guarded && member.kill_at.is_none();
         let may_start = member.has_caught_up && !lacks_guard;
         match member.lease.permission(member.uptime(now)) {
@@ -329,7 +340,8 @@ impl Cluster {
 
     fn lead(&mut self, now: u64, at: usize) {
         let Some(term) = self.term(at) else { return };
-        let (can_propose, (_, last)) = (self.can_propose(now, at), self.last());
+        let can_propose = self.can_propose(now, at);
+        let (_, last) = self.last();
         let member = &mut self.members[at];
         if member.decides.is_some() {
             return;
@@ -351,7 +363,8 @@ impl Cluster {
             }
             return;
         }
-        let (applied, known) = (member.applied, self.log[member.applied]);
+        let applied = member.applied;
+        let known = self.log[member.applied];
         if !known.is_guarded || !member.grants.take(node(known.owner), here) {
             return;
         }

@@ -62,7 +62,8 @@ impl Cluster {
         let back = now + self.random.random_range(100..=longest);
         let member = &mut self.members[at];
         // One of the two keeps running, and knows when the guest must be dead.
-        let (has_agent, has_guard) = (member.agent_back <= now, member.guard_back <= now);
+        let has_agent = member.agent_back <= now;
+        let has_guard = member.guard_back <= now;
         let what = match self.random.random_range(0..12) {
             0 => {
                 for member in &mut self.members {

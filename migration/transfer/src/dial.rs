@@ -30,7 +30,9 @@ pub(crate) enum Lost {
 /// Connects the session again and again, until the application needs nothing more.
 pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-    let (mut is_new, mut position, mut moved) = (true, 0, Instant::now());
+    let mut is_new = true;
+    let mut position = 0;
+    let mut moved = Instant::now();
     loop {
         let connected = tokio::select! {
             connected = connect(link, &session, is_new) => connected,

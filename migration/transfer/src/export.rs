@@ -108,7 +108,8 @@ pub(crate) async fn send(
                 return Ok(output.message(&Answer::Refused(Refusal { why, passes: false })).await?);
             }
             Err(error) => {
-                let (volume, error) = (request.source, chain(&error));
+                let volume = request.source;
+                let error = chain(&error);
                 tracing::warn!(%volume, error, "cannot take a snapshot: sending the volume while it may change");
                 None
             }

@@ -76,7 +76,8 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
 pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::Result<Frame> {
     let mut head = [0; HEAD];
     input.read_exact(&mut head).await?;
-    let (kind, rest) = (head[0], &head[1..]);
+    let kind = head[0];
+    let rest = &head[1..];
     let number = u64::from_le_bytes(std::array::from_fn(|at| rest[at]));
     let length = u32::from_le_bytes(std::array::from_fn(|at| rest[8 + at]));
     let length = usize::try_from(length).ok().filter(|length| *length <= PAYLOAD).ok_or_else(|| bad("is too long"))?;

@@ -39,7 +39,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_keeps_to_its_rate() {
-        let (limit, began) = (Limit::default(), Instant::now());
+        let limit = Limit::default();
+        let began = Instant::now();
         assert_eq!(limit.take(1 << 30), Duration::ZERO, "without a limit");
         limit.set(Some(1_000_000));
         for _ in 0..11 {

@@ -45,7 +45,8 @@ impl Drop for Session {
 impl Session {
     pub(crate) fn new(id: Uuid) -> (Self, Input, Output) {
         let window = Arc::<Window>::default();
-        let (input, output) = (Input::new(window.clone()), Output::new(window.clone()));
+        let input = Input::new(window.clone());
+        let output = Output::new(window.clone());
         (Session { id, window, limit: Limit::default(), packing: Packing::default() }, input, output)
     }
 
@@ -82,7 +83,8 @@ impl Session {
     }
 
     async fn send(&self, out: &mut (impl AsyncWrite + Unpin), theirs: Hello) -> io::Result<()> {
-        let (mut next, mut reported) = (theirs.next, 0);
+        let mut next = theirs.next;
+        let mut reported = 0;
         loop {
             match self.window.due(next, reported)? {
                 Due::Seen(upto) => {

@@ -121,7 +121,9 @@ impl Sessions {
 
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<Arrived>) {
         let (session, input, output) = Session::new(id);
-        let (limit, packing, window) = (session.limit.clone(), session.packing.clone(), session.window.clone());
+        let limit = session.limit.clone();
+        let packing = session.packing.clone();
+        let window = session.window.clone();
         let serving = async {
             tokio::select! {
                 () = serve(session, connections, self.supervisor.shutdown().clone()) => {}

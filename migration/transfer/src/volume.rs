@@ -87,7 +87,8 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
 pub async fn bring(
     ctx: &Context,
     source: &Source,
-    (store, pool): (&Store, &PoolName),
+    store: &Store,
+    pool: &PoolName,
     to: &NewVolume,
     refresh: bool,
     progress: &Progress,
@@ -138,7 +139,9 @@ pub async fn fetch(
 
 /// Removes the snapshots that transfers of an earlier run have left, in the background: their volumes may be in use.
 pub fn clean_up(ctx: &Context) {
-    let (sender, pools, cluster) = (ctx.volume_sender.clone(), ctx.pools.clone(), ctx.cluster.clone());
+    let sender = ctx.volume_sender.clone();
+    let pools = ctx.pools.clone();
+    let cluster = ctx.cluster.clone();
     let shutdown = ctx.supervisor.shutdown().clone();
     ctx.supervisor.spawn("leftovers of transfers", OnExit::Log, async move {
         let scratch = sender.scratch();

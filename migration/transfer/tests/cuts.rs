@@ -108,7 +108,8 @@ async fn transfer(seed: u64) {
     let kinds = [PoolKind::Dir, PoolKind::Zfs];
     let near = Member::new(kinds[random.random_range(0..2)]).await;
     let far = Member::new(kinds[random.random_range(0..2)]).await;
-    let (source, to) = (id(), files(id()));
+    let source = id();
+    let to = files(id());
     let root = make(&near.store, &files(source), &mut random).await;
     let mut snapshots = Vec::new();
     let mut before = Vec::new();
@@ -183,8 +184,10 @@ async fn transfers(count: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_costs_at_most_one_chunk() {
-    let (near, far) = (Member::new(PoolKind::Zfs).await, Member::new(PoolKind::Zfs).await);
-    let (source, mut random) = (id(), StdRng::seed_from_u64(7));
+    let near = Member::new(PoolKind::Zfs).await;
+    let far = Member::new(PoolKind::Zfs).await;
+    let source = id();
+    let mut random = StdRng::seed_from_u64(7);
     let root = make(&near.store, &files(source), &mut random).await;
     let mut noise = vec![0; 8 << 20];
     random.fill_bytes(&mut noise);
@@ -202,8 +205,11 @@ async fn a_cut_costs_at_most_one_chunk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refresh_sends_only_what_differs() {
-    let (near, far) = (Member::new(PoolKind::Zfs).await, Member::new(PoolKind::Zfs).await);
-    let (source, to, mut random) = (id(), files(id()), StdRng::seed_from_u64(8));
+    let near = Member::new(PoolKind::Zfs).await;
+    let far = Member::new(PoolKind::Zfs).await;
+    let source = id();
+    let to = files(id());
+    let mut random = StdRng::seed_from_u64(8);
     let root = make(&near.store, &files(source), &mut random).await;
     std::fs::write(root.join("large"), vec![1; 20 << 20]).unwrap();
     let link = Faulty::with_cuts(&near.store, &near.scratch, 0, 0);
@@ -238,8 +244,10 @@ impl Link for Plain<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compressed_volumes_take_fewer_bytes_and_less_of_their_limit() {
-    let (near, far) = (Member::new(PoolKind::Zfs).await, Member::new(PoolKind::Zfs).await);
-    let (source, to) = (id(), files(id()));
+    let near = Member::new(PoolKind::Zfs).await;
+    let far = Member::new(PoolKind::Zfs).await;
+    let source = id();
+    let to = files(id());
     let root = make(&near.store, &files(source), &mut StdRng::seed_from_u64(12)).await;
     std::fs::write(root.join("large"), vec![1; 8 << 20]).unwrap();
     let link = Faulty::with_cuts(&near.store, &near.scratch, 2, 1500);
@@ -264,8 +272,11 @@ async fn a_refresh_finds_files_that_were_replaced_under_their_old_time() {
     for (kind, with_snapshot) in
         [(PoolKind::Dir, false), (PoolKind::Dir, true), (PoolKind::Zfs, false), (PoolKind::Zfs, true)]
     {
-        let (near, far) = (Member::new(kind).await, Member::new(kind).await);
-        let (source, to, pair) = (id(), files(id()), (snapshot(), snapshot()));
+        let near = Member::new(kind).await;
+        let far = Member::new(kind).await;
+        let source = id();
+        let to = files(id());
+        let pair = (snapshot(), snapshot());
         let root = make(&near.store, &files(source), &mut StdRng::seed_from_u64(10)).await;
         let write = |text: &str| {
             std::fs::write(root.join("library"), text).unwrap();
@@ -291,7 +302,8 @@ async fn a_refresh_finds_files_that_were_replaced_under_their_old_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sender_that_is_away_at_first_is_waited_for() {
-    let (near, far) = (Member::new(PoolKind::Dir).await, Member::new(PoolKind::Dir).await);
+    let near = Member::new(PoolKind::Dir).await;
+    let far = Member::new(PoolKind::Dir).await;
     let source = id();
     make(&near.store, &files(source), &mut StdRng::seed_from_u64(11)).await;
     let link = Faulty::with_cuts(&near.store, &near.scratch, 3, 0);
@@ -301,7 +313,8 @@ async fn a_sender_that_is_away_at_first_is_waited_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_name_the_reason() {
-    let (near, far) = (Member::new(PoolKind::Zfs).await, Member::new(PoolKind::Zfs).await);
+    let near = Member::new(PoolKind::Zfs).await;
+    let far = Member::new(PoolKind::Zfs).await;
     let link = Faulty::with_cuts(&near.store, &near.scratch, 0, 0);
     let to = files(id());
     let refused = far.receive(&link, &order(id(), &[], to, false), &Progress::new()).await.unwrap_err();

@@ -56,7 +56,9 @@ impl Bench {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = |name: &str| Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join(name))));
-        let (near, far, scratch) = (store("near"), store("far"), Scratch::new(dir.path().join("scratch")));
+        let near = store("near");
+        let far = store("far");
+        let scratch = Scratch::new(dir.path().join("scratch"));
         let source = new_volume();
         let root = near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap();
         // More than what is sent without an answer.
@@ -70,7 +72,9 @@ impl Bench {
     }
 
     async fn fetch(&self, link: &Here, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
-        let (store, scratch, way) = (&self.far, &self.scratch, StreamFormat::Any);
+        let store = &self.far;
+        let scratch = &self.scratch;
+        let way = StreamFormat::Any;
         let target = Target { store, place: "pool far", to, refresh: false, scratch, way };
         let selection = Selection::of(Point::Now);
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
@@ -95,8 +99,10 @@ async fn begun(progress: &Progress) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_receiver_keeps_no_volume_that_is_needed() {
-    let (bench, to) = (Bench::new().await, new_volume());
-    let (exporter, link) = (&bench.exporter, bench.link());
+    let bench = Bench::new().await;
+    let to = new_volume();
+    let exporter = &bench.exporter;
+    let link = bench.link();
     // The second time, it does not wait for its earlier export.
     for _ in 0..2 {
         let progress = Progress::new();
@@ -123,7 +129,8 @@ async fn a_receiver_asks_again_for_a_volume_that_was_needed() {
     let bench = Bench::new().await;
     let link = bench.link();
     for is_begun in [false, true] {
-        let (to, progress) = (new_volume(), Progress::new());
+        let to = new_volume();
+        let progress = Progress::new();
         let needed = async {
             if is_begun {
                 begun(&progress).await;

@@ -63,9 +63,11 @@ async fn run(kind: PoolKind) {
     let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let names = ["near", "far"].map(|name| PoolName::new(name).unwrap());
     let open = async |name| open_pool(&host, name, kind, &config).await.unwrap();
-    let (near, far) = (open(&names[0]).await, open(&names[1]).await);
+    let near = open(&names[0]).await;
+    let far = open(&names[1]).await;
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    let (first, mut faults) = (setting("PROPTEST_RNG_SEED").unwrap_or(1), Vec::new());
+    let first = setting("PROPTEST_RNG_SEED").unwrap_or(1);
+    let mut faults = Vec::new();
     let random = (first..).take(setting("PROPTEST_CASES").unwrap_or(64).div_ceil(32) as usize).map(Data::Random);
     // With ZFS in the kernel, a disk is not a file.
     let disk = (kind != PoolKind::Zfs || !Path::new("/dev/zfs").exists()).then_some(Content::Block);
@@ -73,7 +75,8 @@ async fn run(kind: PoolKind) {
     let deep = (kind == PoolKind::Dir).then_some(Data::Deep);
     let clones = (kind == PoolKind::Btrfs).then_some(Data::Clones);
     for (number, data) in random.chain(sparse).chain(deep).chain(clones).enumerate() {
-        let (source, directory) = (VolumeId(Uuid::new_v4()), &dir.path().join(number.to_string()));
+        let source = VolumeId(Uuid::new_v4());
+        let directory = &dir.path().join(number.to_string());
         let (states, found) = Default::default();
         let mut case = Case { kind, data, near: &near, far: &far, directory, source, states, faults: found };
         // The pools are removed in any case.
@@ -143,12 +146,15 @@ impl Case<'_> {
     }
 
     async fn run(&mut self) {
-        let (seed, before) = (if let Data::Random(seed) = self.data { seed } else { 0 }, holes::bytes_read());
+        let seed = if let Data::Random(seed) = self.data { seed } else { 0 };
+        let before = holes::bytes_read();
         // Only native streams keep clones within this size; for other targets, callers raise it.
         let size = if matches!(self.data, Data::Clones) { Some(tree::SMALL) } else { self.volume().size };
-        let (mut random, source) = (StdRng::seed_from_u64(seed), NewVolume { id: self.source, size, ..self.volume() });
+        let mut random = StdRng::seed_from_u64(seed);
+        let source = NewVolume { id: self.source, size, ..self.volume() };
         let view = TreeView::of(&self.near.volumes.ensure(&source, Origin::Empty).await.unwrap());
-        let (standby, compared) = (NewVolume { follows: true, size, ..self.volume() }, self.volume());
+        let standby = NewVolume { follows: true, size, ..self.volume() };
+        let compared = self.volume();
         // A stream that fails must not go unnoticed because trees are compared instead.
         let best = if self.kind == PoolKind::Btrfs { StreamFormat::Native } else { StreamFormat::Any };
         for number in 0..STATES {
@@ -163,10 +169,10 @@ impl Case<'_> {
             let snapshot = SnapshotId(Uuid::new_v4());
             self.near.snapshots.take(source.id, snapshot).await.unwrap();
             self.states.push((snapshot, self.contents(&view)));
-            self.check("snapshot", (self.near, source.id, Point::Snapshot(snapshot)), number).await;
-            self.transfer("standby copy", (self.far, &standby), best).await;
-            self.transfer("refresh", (self.near, &compared), StreamFormat::Changes).await;
-            self.transfer("move", (self.far, &NewVolume { idle: true, ..source }), best).await;
+            self.check("snapshot", self.near, source.id, Point::Snapshot(snapshot), number).await;
+            self.transfer("standby copy", self.far, &standby, best).await;
+            self.transfer("refresh", self.near, &compared, StreamFormat::Changes).await;
+            self.transfer("move", self.far, &NewVolume { idle: true, ..source }, best).await;
         }
         assert_eq!(self.far.snapshots.list(source.id).await.unwrap(), [], "the rounds of a move leave nothing");
         self.back_up().await;
@@ -183,7 +189,7 @@ impl Case<'_> {
         }
     }
 
-    async fn check(&self, what: &str, (store, volume, point): (&Store, VolumeId, Point), state: usize) {
+    async fn check(&self, what: &str, store: &Store, volume: VolumeId, point: Point, state: usize) {
         let view = store.snapshots.view(volume, point).await.unwrap();
         // ZFS reports the space of a file only after its pool's next commit, which a new volume waits for.
         let slack = match (self.kind, self.data) {
@@ -199,8 +205,9 @@ impl Case<'_> {
     }
 
     /// Brings a copy up to date.
-    async fn transfer(&self, what: &str, (store, to): (&Store, &NewVolume), way: StreamFormat) {
-        let (is_move, number) = (to.id == self.source, self.states.len() - 1);
+    async fn transfer(&self, what: &str, store: &Store, to: &NewVolume, way: StreamFormat) {
+        let is_move = to.id == self.source;
+        let number = self.states.len() - 1;
         let target_epoch = (is_move && number + 1 == STATES).then_some(to.epoch);
         let freeze = match self.kind {
             PoolKind::Dir => Freeze::Never,
@@ -209,8 +216,8 @@ impl Case<'_> {
             }
             _ => Freeze::Always,
         };
-        let (scratch, exporter) =
-            (Scratch::new(self.directory), Arc::new(Exporter(self.near.clone(), freeze, Arc::default())));
+        let scratch = Scratch::new(self.directory);
+        let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
         let link = Here(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
         let selection = Selection { point: Point::Now, snapshots };
@@ -220,17 +227,20 @@ impl Case<'_> {
         // The sender removes its snapshot afterwards.
         drop(exporter.2.lock().await);
         fetched.expect(what);
-        self.check(what, (store, to.id, Point::Now), number).await;
+        self.check(what, store, to.id, Point::Now, number).await;
     }
 
     async fn back_up(&self) {
-        let (path, progress) = (self.directory.join("repository"), Progress::new());
+        let path = self.directory.join("repository");
+        let progress = Progress::new();
         std::fs::create_dir_all(&path).unwrap();
         let key = Key::parse(&"a".repeat(64)).unwrap();
         let repository = Repository::begin(Arc::new(Directory::new(path)), key).await.unwrap();
         for (number, (snapshot, _)) in self.states.iter().enumerate() {
             let view = self.near.snapshots.view(self.source, Point::Snapshot(*snapshot)).await.unwrap();
-            let (series, guid, state) = (self.source, (*snapshot).into(), State { view: view.into(), live: false });
+            let series = self.source;
+            let guid = (*snapshot).into();
+            let state = State { view: view.into(), live: false };
             let at = Timestamp(1_704_067_200_000_000).plus_secs(number as u64);
             let source = Source { series, guid, at, state, subject: serde_json::Value::Null };
             let saved = repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
@@ -238,7 +248,7 @@ impl Case<'_> {
             for store in [self.near, self.far] {
                 let to = self.volume();
                 repository.restore((series, guid), (store, &to), true, &progress).await.unwrap();
-                self.check("backup", (store, to.id, Point::Now), number).await;
+                self.check("backup", store, to.id, Point::Now, number).await;
             }
         }
     }
@@ -249,7 +259,8 @@ impl Case<'_> {
             |number: usize| Part { point: Point::Snapshot(self.states[number].0), name: name(number), config: None };
         let snapshot =
             |number: usize| archive::Snapshot { name: name(number), id: self.states[number].0, ids: Ids::default() };
-        let (parts, progress): (Vec<Part>, _) = ((0..STATES).map(part).collect(), Progress::new());
+        let parts: Vec<Part> = (0..STATES).map(part).collect();
+        let progress = Progress::new();
         let subject = if matches!(self.data, Data::Sparse(_)) { Subject::Volume } else { Subject::Container };
         let snapshots = (0..STATES - 1).map(snapshot).collect();
         let contents =
@@ -263,18 +274,21 @@ impl Case<'_> {
         };
         for streams in std::iter::once(None).chain(optimized.map(Some)) {
             let what = if streams.is_some() { "optimized export" } else { "export" };
-            let (volume, index, parts, compression) =
-                (self.source, b"name: c\n".to_vec(), parts.clone(), Compression::None);
+            let volume = self.source;
+            let index = b"name: c\n".to_vec();
+            let parts = parts.clone();
+            let compression = Compression::None;
             let export = Export { volume, subject, index, parts, streams, created_at: Timestamp(0), compression };
             let (chunks, mut written) = tokio::sync::mpsc::channel(1 << 20);
             export.write(self.near, chunks, &progress).await.unwrap();
             let file = std::iter::from_fn(|| written.try_recv().ok()).collect::<Vec<_>>().concat();
             for store in [self.near, self.far] {
-                let (file, to) = (BackupFile::open(Box::new(Cursor::new(file.clone()))).await.unwrap(), self.volume());
+                let file = BackupFile::open(Box::new(Cursor::new(file.clone()))).await.unwrap();
+                let to = self.volume();
                 file.restore((store, what), &to, &contents, &progress).await.expect(what);
                 let points = contents.snapshots.iter().map(|snapshot| Point::Snapshot(snapshot.id));
                 for (number, point) in points.chain([Point::Now]).enumerate() {
-                    self.check(what, (store, to.id, point), number).await;
+                    self.check(what, store, to.id, point, number).await;
                 }
             }
         }

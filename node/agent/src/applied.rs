@@ -137,7 +137,9 @@ mod tests {
     #[test]
     fn a_version_waits_only_for_the_guests_that_it_has_changed() {
         let running = |name: &str| {
-            let (phase, made, epoch) = (Phase::Running, true, Epoch(1));
+            let phase = Phase::Running;
+            let made = true;
+            let epoch = Epoch(1);
             let report =
                 Report { epoch, generation: Generation(1), phase, made, request: 1, reason: None, at: Timestamp(1) };
             let mut instance = testing::instance(name);
@@ -146,7 +148,9 @@ mod tests {
             instance.report = Some(report);
             instance
         };
-        let (slow, quick, mut ending) = (running("slow"), running("quick"), running("ending"));
+        let slow = running("slow");
+        let quick = running("quick");
+        let mut ending = running("ending");
         ending.run = Run { intent: Intent::Stopped, request: 2, ..ending.run };
         let [slow_id, quick_id, ending_id] = [&slow, &quick, &ending].map(|instance| instance.id);
         let mut state = ClusterState::default();

@@ -120,42 +120,72 @@ pub(super) fn first_time_limit() -> Duration {
 
 /// Starts the tasks; they end with the agent.
 pub(super) fn start(agent: &Arc<Agent>) {
-    repeat(agent, ("storage pools", |background| &background.pools), |agent| async move {
-        agent.pools_pass(&agent.ctx.cluster.view(), SLOW_POOL).await;
-    });
-    repeat(agent, ("host networks", |background| &background.networks), |agent| async move {
-        agent.networks_pass(&agent.ctx.cluster.view()).await;
-    });
-    repeat(agent, ("unused images", |background| &background.images), |agent| async move {
-        agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
-        agent.ctx.images.evict(&*agent.ctx.cluster, &agent.ctx.pools).await;
-    });
-    repeat(agent, ("full pass", |background| &background.everything), |agent| async move {
-        agent.full_pass(&agent.ctx.cluster.view()).await;
-    });
-    repeat(agent, ("states for standby copies", |background| &background.everything), |agent| async move {
-        volume::standby::sweep(&agent.migration.transfers).await;
-    });
+    repeat(
+        agent,
+        "storage pools",
+        |background| &background.pools,
+        |agent| async move {
+            agent.pools_pass(&agent.ctx.cluster.view(), SLOW_POOL).await;
+        },
+    );
+    repeat(
+        agent,
+        "host networks",
+        |background| &background.networks,
+        |agent| async move {
+            agent.networks_pass(&agent.ctx.cluster.view()).await;
+        },
+    );
+    repeat(
+        agent,
+        "unused images",
+        |background| &background.images,
+        |agent| async move {
+            agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
+            agent.ctx.images.evict(&*agent.ctx.cluster, &agent.ctx.pools).await;
+        },
+    );
+    repeat(
+        agent,
+        "full pass",
+        |background| &background.everything,
+        |agent| async move {
+            agent.full_pass(&agent.ctx.cluster.view()).await;
+        },
+    );
+    repeat(
+        agent,
+        "states for standby copies",
+        |background| &background.everything,
+        |agent| async move {
+            volume::standby::sweep(&agent.migration.transfers).await;
+        },
+    );
     agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(agent.for_migration()));
     if agent.ctx.host_network {
         let serving = Arc::clone(agent);
         agent.ctx.supervisor.spawn("name servers of projects", OnExit::Log, async move {
             serving.ctx.networks.follow_names(&serving.ctx).await;
         });
-        repeat(agent, ("guests of bridges", |background| &background.guests), |agent| async move {
-            let version = agent.ctx.cluster.view().version;
-            if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
-                agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
-                agent.ctx.networks.follow(&agent.ctx).await;
-            }
-            agent.ctx.networks.applied.tunnels_updated(version);
-            let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
-            let pause = tokio::time::sleep(FOLLOW_PAUSE + FOLLOW_PAUSE_EACH * count);
-            tokio::select! {
-                () = agent.ctx.supervisor.shutdown().cancelled() => {}
-                () = pause => {}
-            }
-        });
+        repeat(
+            agent,
+            "guests of bridges",
+            |background| &background.guests,
+            |agent| async move {
+                let version = agent.ctx.cluster.view().version;
+                if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
+                    agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
+                    agent.ctx.networks.follow(&agent.ctx).await;
+                }
+                agent.ctx.networks.applied.tunnels_updated(version);
+                let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
+                let pause = tokio::time::sleep(FOLLOW_PAUSE + FOLLOW_PAUSE_EACH * count);
+                tokio::select! {
+                    () = agent.ctx.supervisor.shutdown().cancelled() => {}
+                    () = pause => {}
+                }
+            },
+        );
     }
     agent.background.images.notify_one();
 }
@@ -267,13 +297,14 @@ impl Agent {
     }
 }
 
-fn repeat<W, F>(agent: &Arc<Agent>, (name, wake): (&'static str, fn(&BackgroundTasks) -> &Notify), work: W)
+fn repeat<W, F>(agent: &Arc<Agent>, name: &'static str, wake: fn(&BackgroundTasks) -> &Notify, work: W)
 where
     W: Fn(Arc<Agent>) -> F + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     let supervisor = agent.ctx.supervisor.clone();
-    let (agent, shutdown) = (Arc::clone(agent), supervisor.shutdown().clone());
+    let agent = Arc::clone(agent);
+    let shutdown = supervisor.shutdown().clone();
     supervisor.spawn(name, OnExit::Log, async move {
         loop {
             tokio::select! {

@@ -75,7 +75,7 @@ impl Sizes {
 }
 
 /// Whether a member should have a volume in this pool.
-fn belongs(state: &ClusterState, me: NodeId, (id, pool): (VolumeId, &PoolName)) -> bool {
+fn belongs(state: &ClusterState, me: NodeId, id: VolumeId, pool: &PoolName) -> bool {
     state.volume_concerns(me, id) || state.keeps_standby(me, id, pool)
 }
 
@@ -148,7 +148,7 @@ impl Agent {
                 self.wake_volume(volume.id);
             }
         }
-        let strangers = found.into_iter().filter(|(id, pool)| !belongs(&view, self.ctx.me, (*id, pool)));
+        let strangers = found.into_iter().filter(|(id, pool)| !belongs(&view, self.ctx.me, *id, pool));
         let (leftovers, strangers): (BTreeMap<_, _>, BTreeMap<_, _>) =
             strangers.partition(|(id, _)| view.may_remove(*id, Epoch::default()));
         self.volumes.leftovers().clone_from(&leftovers);
@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_new_volume_may_lack_what_its_size_means() {
-        let (sizes, plain) = (Sizes::default(), testing::volume("default", "data"));
+        let sizes = Sizes::default();
+        let plain = testing::volume("default", "data");
         let reserved = CustomVolume { config: map(&[("zfs.reserve_space", "true")]), ..plain.clone() };
         assert!(sizes.has(&plain) && !sizes.has(&reserved));
         sizes.settle(&reserved, Ok(()));

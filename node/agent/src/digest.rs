@@ -53,7 +53,7 @@ impl Digests {
     /// Returns the instances that are new, changed or gone in `now`, the state after `before`.
     pub(super) fn follow(&mut self, before: &StateView, now: &StateView) -> Vec<InstanceId> {
         let changed = match now.instances.changed_since(&before.instances) {
-            Some(changed) => changed.into_iter().filter(|id| self.refresh((before, now), *id)).collect(),
+            Some(changed) => changed.into_iter().filter(|id| self.refresh(before, now, *id)).collect(),
             None => {
                 let new = Digests::of(now, self.me);
                 let differing = self.differing(&new);
@@ -66,7 +66,7 @@ impl Digests {
     }
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
-    fn refresh(&mut self, (before, now): (&StateView, &StateView), id: InstanceId) -> bool {
+    fn refresh(&mut self, before: &StateView, now: &StateView, id: InstanceId) -> bool {
         let Some(instance) = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me)) else {
             return self.held.remove(&id).is_some();
         };
@@ -105,8 +105,12 @@ mod tests {
 
     /// Whether an instance in this phase gets a pass after an edit, and after one of its profile at the same time.
     fn is_woken(phase: Phase, edit: impl Fn(&mut Instance), edits_profile: bool) -> bool {
-        let (mut instance, mut profile, epoch) = (testing::instance("c1"), testing::profile("default"), Epoch(1));
-        let (id, generation, request) = (instance.id, instance.generation, instance.run.request);
+        let mut instance = testing::instance("c1");
+        let mut profile = testing::profile("default");
+        let epoch = Epoch(1);
+        let id = instance.id;
+        let generation = instance.generation;
+        let request = instance.run.request;
         instance.placement = Placement::On { node: ME, epoch };
         instance.run.intent = if phase.runs() { Intent::Running } else { Intent::Stopped };
         instance.report =

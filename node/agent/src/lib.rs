@@ -162,7 +162,8 @@ impl Agent {
         }
         let shutdown = self.ctx.supervisor.shutdown().clone();
         if let Some(overlay) = self.ctx.overlay.clone().filter(|_| self.ctx.host_network) {
-            let (wakes, shutdown) = (wakes.clone(), shutdown.clone());
+            let wakes = wakes.clone();
+            let shutdown = shutdown.clone();
             let watching = async move { overlay.watch(wakes, shutdown).await };
             self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
         }

@@ -184,7 +184,8 @@ fn request(
     if series.is_some_and(|one| one.current.is_some()) {
         return None;
     }
-    let (first, now) = (*minutes.start(), *minutes.end());
+    let first = *minutes.start();
+    let now = *minutes.end();
     // By this exact time, retention distinguishes it from a manual backup.
     let at = Timestamp(now * MINUTE);
     let last = series.and_then(|series| series.last.as_ref());
@@ -253,8 +254,12 @@ mod tests {
 
     #[test]
     fn restricted_projects_are_backed_up_unless_that_is_blocked() {
-        let (config, restricted) = ([("backups.target", "nas")], ("restricted", "true"));
-        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Stopped, Timestamp(1));
+        let config = [("backups.target", "nas")];
+        let restricted = ("restricted", "true");
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Stopped;
+        let at = Timestamp(1);
         let report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let mut instance =
             Instance { placement: Placement::On { node: NodeId(1), epoch }, report, ..testing::instance("c1") };
@@ -317,8 +322,13 @@ mod tests {
         let backup_target = BackupTarget { config, ..testing::backup_target("nas") };
         let mut instance = testing::instance("c1");
         instance.spec.config = testing::map(&[("backups.target", "nas")]);
-        let (id, node, epoch, target_epoch) = (instance.id, NodeId(1), Epoch(1), Epoch(2));
-        let (generation, phase, at) = (Generation(1), Phase::Stopped, Timestamp(1));
+        let id = instance.id;
+        let node = NodeId(1);
+        let epoch = Epoch(1);
+        let target_epoch = Epoch(2);
+        let generation = Generation(1);
+        let phase = Phase::Stopped;
+        let at = Timestamp(1);
         let report = Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
         let Instance { target, project, name, mut spec, .. } = instance.clone();
         spec.devices = testing::root_disk("other");

@@ -73,7 +73,8 @@ impl Controller for Failover {
         if self.begin().await {
             let view = self.cluster.view();
             self.takeovers.follow(&view, &self.heartbeats);
-            let (lost, stranded) = (self.lost(&view), stranded::unguarded(&view, self.clock.now()));
+            let lost = self.lost(&view);
+            let stranded = stranded::unguarded(&view, self.clock.now());
             let is_reported = || view.warnings.values().any(|reported| reported.cause.kind == Kind::Failover);
             if !lost.is_empty() || !stranded.is_empty() || is_reported() {
                 self.take_over(&view, &lost, stranded).await;
@@ -170,7 +171,8 @@ impl Failover {
         let outcomes = decisions.into_iter().map(|(instance, to, decision)| async move {
             (instance, to, cluster.propose(Command::Failover(decision)).await)
         });
-        let (mut is_known, mut version) = (true, Version::default());
+        let mut is_known = true;
+        let mut version = Version::default();
         for (instance, to, outcome) in join_all(outcomes).await {
             let mut refused = None;
             match outcome {
@@ -228,7 +230,8 @@ impl Failover {
         lost: &[&Instance],
         copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
     ) -> (Vec<Decision<'a>>, Stranded) {
-        let (mut decisions, mut stranded) = (Vec::new(), Stranded::new());
+        let mut decisions = Vec::new();
+        let mut stranded = Stranded::new();
         if lost.is_empty() {
             // The scheduler would sum up all others.
             return (decisions, stranded);
@@ -293,7 +296,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_leader_that_was_cut_off_begins_another_round_and_counts_with_its_old_leases() {
-        let (cluster, leases) = (LocalCluster::begun(testing::init()), Arc::<Leases>::default());
+        let cluster = LocalCluster::begun(testing::init());
+        let leases = Arc::<Leases>::default();
         let metrics = FailoverMetrics::register(&prometheus::Registry::new()).unwrap();
         let mut failover = Failover {
             cluster: cluster.clone(),

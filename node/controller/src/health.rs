@@ -306,12 +306,15 @@ mod tests {
     #[test]
     fn a_member_is_healthy_when_both_directions_work() {
         const LIMIT: Duration = Duration::from_secs(20);
-        let (now, long) = (Duration::ZERO, LIMIT * 2);
+        let now = Duration::ZERO;
+        let long = LIMIT * 2;
         let contact = |silence, cluster, api| Contact { silence, heard: true, unanswered: [cluster, api] };
-        let (me, online) = (testing::member(NodeId(1), "node1"), testing::member(NODE, "node2"));
+        let me = testing::member(NodeId(1), "node1");
+        let online = testing::member(NODE, "node2");
         let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..online.clone() };
         let clock = Clock::default();
-        let (cluster, api) = ("127.0.0.2:8444", "127.0.0.2:8443");
+        let cluster = "127.0.0.2:8444";
+        let api = "127.0.0.2:8443";
         let message = |what: &str| Some(format!("node1 cannot reach {what}; heartbeats arrive"));
         for (contact, usable, warning) in [
             (contact(now, Some(now), Some(now)), true, None),
@@ -332,7 +335,8 @@ mod tests {
 
     #[test]
     fn a_member_is_offline_since_its_last_heartbeat() {
-        let (clock, silence) = (Clock::default(), Duration::from_secs(30));
+        let clock = Clock::default();
+        let silence = Duration::from_secs(30);
         let contact = Contact { silence, heard: true, unanswered: [Some(silence * 2), None] };
         let found = new_health(&testing::member(NODE, "node2"), &contact, silence / 2, &clock);
         let Some(Health::Offline { since }) = found else { panic!("{found:?}") };
@@ -353,7 +357,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_longer_interval_does_not_count_as_silence() {
-        let (heartbeats, clock) = (Arc::<Heartbeats>::default(), Clock::default());
+        let heartbeats = Arc::<Heartbeats>::default();
+        let clock = Clock::default();
         let mut health = MemberHealth { cluster: LocalCluster::begun(testing::init()), heartbeats, clock };
         for (members, age) in [(3, 5), (1000, 3)] {
             health.pass(&cluster(members, "20")).await;

@@ -110,13 +110,15 @@ mod tests {
     use super::*;
 
     fn image(digit: &str, cached: bool, uploaded_at: u64, last_used_at: u64) -> Image {
-        let (uploaded_at, last_used_at) = (Timestamp(uploaded_at), Timestamp(last_used_at));
+        let uploaded_at = Timestamp(uploaded_at);
+        let last_used_at = Timestamp(last_used_at);
         Image { cached, uploaded_at, last_used_at, auto_update: true, ..testing::image(digit) }
     }
 
     #[test]
     fn a_project_can_have_its_own_expiry() {
-        let (mut state, image) = (basalt_model::ClusterState::default(), image("1", true, 0, 0));
+        let mut state = basalt_model::ClusterState::default();
+        let image = image("1", true, 0, 0);
         let mut project = testing::project(image.id().project.as_str());
         state.config = testing::map(&[("images.remote_cache_expiry", "3")]);
         assert_eq!(expiry(&state, &image), 3);

@@ -66,7 +66,8 @@ fn next(
     may_wait: &mut dyn FnMut(InstanceId, Epoch) -> bool,
 ) -> Option<InstanceCommand> {
     let moving = instance.placement.moving()?;
-    let (id, target_epoch) = (instance.id, moving.target_epoch);
+    let id = instance.id;
+    let target_epoch = moving.target_epoch;
     match moving.to {
         None => match choice(view, liveness, &migration_id(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
@@ -147,7 +148,9 @@ mod tests {
                 Some(Load { age: Duration::from_secs(5), ..Load::default() })
             }
         }
-        let (view, mut waiting, start) = (moving(Health::Online, None, None), Waiting::new(), Instant::now());
+        let view = moving(Health::Online, None, None);
+        let mut waiting = Waiting::new();
+        let start = Instant::now();
         assert!(commands(&view, &Silent, &mut waiting, start).is_empty());
         assert!(commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT / 2).is_empty());
         let late = commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT);

@@ -87,7 +87,8 @@ fn is_space_unknown(view: &StateView, heartbeats: &Heartbeats, id: InstanceId, n
 impl InstancePlacement {
     async fn place(&mut self, view: &StateView) {
         let decisions = decisions(&mut self.ledger, view, &self.heartbeats, self.clock.now());
-        let (metrics, cluster) = (&self.metrics, &self.cluster);
+        let metrics = &self.metrics;
+        let cluster = &self.cluster;
         let outcomes = join_all(decisions.into_iter().map(|decision| async {
             let (command, count) = match decision {
                 Decision::Place { id, node, why } => {

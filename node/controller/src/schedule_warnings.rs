@@ -31,7 +31,8 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     let open: BTreeMap<&Cause, &Warning> = open.map(|warning| (&warning.cause, warning)).collect();
     for one in view.ready_volumes().filter_map(scheduled) {
-        let (of_backups, of_snapshots) = (one.cause("backups"), one.cause("snapshots"));
+        let of_backups = one.cause("backups");
+        let of_snapshots = one.cause("snapshots");
         if let Some(why) = one.no_backups(view) {
             found.insert(of_backups, format!("Scheduled backups are not created: {why}"));
         }
@@ -54,7 +55,8 @@ impl Scheduled<'_> {
     fn cause(&self, collection: &str) -> Cause {
         // Members may have volumes of the same name.
         let node = self.volume.instance().is_none().then_some(self.owner);
-        let (project, entity) = (Some(self.volume.project().clone()), format!("{}/{collection}", self.volume.path()));
+        let project = Some(self.volume.project().clone());
+        let entity = format!("{}/{collection}", self.volume.path());
         Cause { kind: Kind::BackupFailure, project, entity, node }
     }
 

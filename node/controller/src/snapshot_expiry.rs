@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn only_expired_and_old_failed_ones_are_due() {
         let mut state = ClusterState::default();
-        let (root, custom) = (InstanceId(uuid::Uuid::from_u128(1)), VolumeId(uuid::Uuid::from_u128(2)));
+        let root = InstanceId(uuid::Uuid::from_u128(1));
+        let custom = VolumeId(uuid::Uuid::from_u128(2));
         state.instances.insert(root, Instance { id: root, ..testing::instance("c1") });
         state.volumes.insert(custom, CustomVolume { id: custom, ..testing::volume("default", "data") });
         let failed = || Stage::Failed { reason: String::new() };
@@ -117,7 +118,8 @@ mod tests {
         }
         for one in [snapshot(8, Stage::Ready, 0), snapshot(9, Stage::Ready, 1_000_000_000), snapshot(10, failed(), 0)] {
             let volume = one.volume;
-            let (name, subject) = (BackupName::new("b").unwrap(), Subject::Instance(Box::new(one.spec)));
+            let name = BackupName::new("b").unwrap();
+            let subject = Subject::Instance(Box::new(one.spec));
             let Snapshot { id, created_at, expires_at, stage, .. } = one;
             let options = Options::default();
             let one = Backup { id, volume, name, created_at, expires_at, options, subject, stage };

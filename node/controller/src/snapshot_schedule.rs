@@ -86,7 +86,9 @@ mod tests {
         let cluster = basalt_raft::testing::LocalCluster::begun(testing::init());
         let config = testing::map(&[("snapshots.schedule", "@daily")]);
         let volume = CustomVolume { config, ..testing::volume("default", "mail") };
-        let (id, epoch, report) = (volume.id, volume.epoch, basalt_model::volume::Report::Ready);
+        let id = volume.id;
+        let epoch = volume.epoch;
+        let report = basalt_model::volume::Report::Ready;
         for command in [
             Command::Pool(basalt_model::command::PoolCommand::Add(testing::pool("default"))),
             Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }),

@@ -48,7 +48,8 @@ impl Controller for StandbyCopies {
 }
 
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
-    let (mut commands, mut missing) = (Vec::new(), BTreeMap::new());
+    let mut commands = Vec::new();
+    let mut missing = BTreeMap::new();
     let reported: BTreeMap<&Cause, &str> =
         view.warnings.values().map(|reported| (&reported.cause, &*reported.message)).collect();
     let mut begun = BTreeSet::new();
@@ -88,7 +89,8 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
 }
 
 fn cause(instance: &Instance) -> Cause {
-    let (kind, project) = (Kind::StandbyCopy, Some(instance.project.clone()));
+    let kind = Kind::StandbyCopy;
+    let project = Some(instance.project.clone());
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
@@ -96,7 +98,8 @@ fn cause(instance: &Instance) -> Cause {
 fn without_space(view: &ClusterState) -> BTreeMap<Cause, String> {
     let warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
         let member = &view.members.get(&node)?.name;
-        let (kind, entity) = (Kind::FailoverMemory, format!("/1.0/cluster/members/{member}"));
+        let kind = Kind::FailoverMemory;
+        let entity = format!("/1.0/cluster/members/{member}");
         let named = instances.iter().take(NAMED).filter_map(|id| Some(view.instances.get(id)?.name.to_string()));
         let others = instances.len().checked_sub(NAMED + 1).map(|others| format!("{} more", others + 1));
         let instances = named.chain(others).collect::<Vec<_>>().join(", ");
@@ -139,8 +142,12 @@ mod tests {
             let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "9GiB")]);
             (instance.spec.profiles, instance.spec.devices) = (Vec::new(), [("root".to_owned(), root)].into());
             instance.spec.config = map(config);
-            let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
-            let (phase, request, reason) = (Phase::Stopped, 0, None);
+            let epoch = Epoch(1);
+            let generation = Generation(1);
+            let at = Timestamp(1);
+            let phase = Phase::Stopped;
+            let request = 0;
+            let reason = None;
             instance.placement = Placement::On { node: NodeId(1), epoch };
             instance.report = Some(Report { epoch, generation, phase, made: true, request, reason, at });
             state.instances.insert(instance.id, instance);

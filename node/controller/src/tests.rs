@@ -99,7 +99,8 @@ impl Bed {
     fn new(leads: u64, wake: Wake, length: u64) -> Self {
         let view = watch::Sender::new(StateView::new(Version(1), Arc::new(ClusterState::default())));
         let replica = Arc::new(Replica { leads: leads.into(), silence: 0.into(), stale: false.into(), view });
-        let (passes, shutdown) = (Passes::default(), Shutdown::new());
+        let passes = Passes::default();
+        let shutdown = Shutdown::new();
         let length = Duration::from_millis(length);
         let recorder = Recorder { wake, length, began: Instant::now(), in_a_row: 0, passes: passes.clone() };
         let task = spawn("controller", run(recorder, replica.clone(), shutdown.clone()));

@@ -204,7 +204,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_instance_has_one_lock_holder() {
-        let (locks, id) = (InstanceLocks::default(), "11111111-1111-4111-8111-111111111111".parse().unwrap());
+        let locks = InstanceLocks::default();
+        let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         let first = locks.lock(id).await;
         assert!(locks.is_locked(id) && locks.try_lock(id).is_none());
         let (second, ()) = tokio::join!(locks.lock(id), async { drop(first) });

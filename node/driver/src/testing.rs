@@ -93,7 +93,9 @@ pub fn nic_that_needs(ability: Ability) -> Option<Nic> {
         Ability::Interfaces => Attachment::Macvlan("eth0".into()),
         Ability::Mounts | Ability::Drives => return None,
     };
-    let (device, name, host_name) = ("nic".into(), "eth0".into(), "tap0".into());
+    let device = "nic".into();
+    let name = "eth0".into();
+    let host_name = "tap0".into();
     Some(Nic { device, name, host_name, attachment, mac: Mac([0, 0x16, 0x3e, 0, 0, 1]), mtu: None })
 }
 
@@ -205,7 +207,8 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
 
 /// Checks what becomes of the memory of a virtual machine that runs. It runs in the end, too.
 pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
-    let (id, name) = (guest.id, Uuid::new_v4());
+    let id = guest.id;
+    let name = Uuid::new_v4();
     let directory = guest.vm().expect("it is a virtual machine").state.clone();
     let memory = driver.stateful().expect("its memory can be saved");
     let state = async || (status(driver, id).await.state, memory.saved(&directory).await.expect("look for memory"));
@@ -317,7 +320,8 @@ pub async fn run(access: &dyn GuestAccess, id: InstanceId, request: ExecRequest,
             all
         })
     };
-    let (out, err) = (read(stdout), read(stderr));
+    let out = read(stdout);
+    let err = read(stderr);
     let code = tokio::time::timeout(DEADLINE * 4, process.wait()).await.expect("it ends").expect("wait");
     let join = move || (feed.join(), out.join().expect("reader"), err.join().expect("reader"));
     let (_, stdout, stderr) = tokio::task::spawn_blocking(join).await.expect("join");

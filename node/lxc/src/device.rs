@@ -226,7 +226,9 @@ impl Interface {
 /// Returns the disk behind a mount entry. Other entries, of devices and file systems of the kernel, are not recursive.
 fn disk(entry: &str) -> Option<Disk> {
     let mut fields = entry.split(' ');
-    let (source, path, options) = (fields.next()?, fields.next()?, fields.nth(1)?);
+    let source = fields.next()?;
+    let path = fields.next()?;
+    let options = fields.nth(1)?;
     let options = options.strip_prefix("rbind,")?;
     Some(Disk {
         source: unescape(source).into(),

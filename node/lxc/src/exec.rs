@@ -270,7 +270,8 @@ impl LxcProcess {
     fn detach_at_end(&mut self) -> io::Result<()> {
         let (Some((engine, _)), Some(terminal)) = (&self.engine, &self.terminal) else { return Ok(()) };
         let inner = self.inner.as_ref().map(|(inner, _)| *inner);
-        let (id, detached) = (self.id, detach_after(inner, *engine, terminal.try_clone()?));
+        let id = self.id;
+        let detached = detach_after(inner, *engine, terminal.try_clone()?);
         self._detacher = Some(spawn("lxc detach", async move {
             if let Err(error) = detached.await {
                 tracing::warn!(instance = %id, %error, "cannot detach from the terminal of a process that has ended");

@@ -46,7 +46,9 @@ impl HostIds {
     fn read(init: Process, map: &str) -> io::Result<Self> {
         let range = |line: &str| {
             let mut fields = line.split_whitespace().map_while(|field| field.parse::<u32>().ok());
-            let (first, base, size) = (fields.next()?, fields.next()?, fields.next()?);
+            let first = fields.next()?;
+            let base = fields.next()?;
+            let size = fields.next()?;
             Some((first, base..base.saturating_add(size)))
         };
         let text = fs::read_to_string(format!("/proc/{}/{map}", init.pid))?;
@@ -76,7 +78,8 @@ impl HostIds {
 impl Guest {
     pub(crate) fn open(init: Process) -> io::Result<Self> {
         let mounts = File::open(format!("/proc/{}/ns/mnt", init.pid))?;
-        let (users, groups) = (HostIds::read(init, "uid_map")?, HostIds::read(init, "gid_map")?);
+        let users = HostIds::read(init, "uid_map")?;
+        let groups = HostIds::read(init, "gid_map")?;
         match init.alive() {
             true => Ok(Guest { mounts, users, groups }),
             // The pid may already belong to another process.

@@ -16,7 +16,9 @@ const MOUNTED: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// Follows the links in an absolute path of a guest with this root, as the guest would. What does not exist stays as it
 /// is, and so does a path with too many links.
 pub(crate) fn follow(root: &Path, path: &Path) -> PathBuf {
-    let (mut found, mut ahead, mut links) = (PathBuf::from("/"), parts(path), 0);
+    let mut found = PathBuf::from("/");
+    let mut ahead = parts(path);
+    let mut links = 0;
     while let Some(part) = ahead.pop() {
         if part == ".." {
             found.pop();

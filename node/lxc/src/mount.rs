@@ -43,7 +43,8 @@ pub(crate) struct Disk {
 /// Mounts the disk in the guest, and makes the directory or file that it covers unless there is one. If that fails, nothing
 /// is left of it. `directory` is the guest's runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
-    let (made, path) = (Made::of(&directory), disk.path.clone());
+    let made = Made::of(&directory);
+    let path = disk.path.clone();
     let attached = on_thread(move || {
         let users = File::open(format!("/proc/{}/ns/user", init.pid))?;
         // Makes sure that these were the guest's.

@@ -86,7 +86,8 @@ mod tests {
     #[test]
     fn only_what_the_guest_lacks_is_made_for_a_device() {
         let place = tempfile::tempdir().unwrap();
-        let (root, made) = (place.path().join("root"), Made::of(place.path()));
+        let root = place.path().join("root");
+        let made = Made::of(place.path());
         std::fs::create_dir_all(root.join("srv")).unwrap();
         // Leads to /srv of the guest, not to that of the host.
         std::os::unix::fs::symlink("/srv", root.join("link")).unwrap();

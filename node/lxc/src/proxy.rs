@@ -246,8 +246,10 @@ mod tests {
     #[tokio::test]
     async fn a_process_is_known_by_its_record() {
         let directory = tempfile::tempdir().unwrap();
-        let (web, other) = (proxy(&[("listen", "unix:@web")]), proxy(&[("listen", "unix:@other")]));
-        let (init, next_init) = (Process::find(std::process::id()).unwrap(), Process::find(1).unwrap());
+        let web = proxy(&[("listen", "unix:@web")]);
+        let other = proxy(&[("listen", "unix:@other")]);
+        let init = Process::find(std::process::id()).unwrap();
+        let next_init = Process::find(1).unwrap();
         let null = || OwnedFd::from(File::options().read(true).write(true).open("/dev/null").unwrap());
         let serving = HostRunner.attach(Invocation::new("sleep").arg("600"), [null(), null(), null()]).await.unwrap();
         let process = Process::find(serving.pid().unsigned_abs()).unwrap();

@@ -68,7 +68,8 @@ interfaces() {
 
 /// Lines that leave the guest's groups, in which the hook runs, and remove them.
 fn leave_group(mount: &Path, own: &Path) -> String {
-    let (mount, own) = (quote(&mount.to_string_lossy()), quote(&own.to_string_lossy()));
+    let mount = quote(&mount.to_string_lossy());
+    let own = quote(&own.to_string_lossy());
     // If the top group accepts no processes, the host's own init has a group for itself.
     format!("echo $$ > {mount}/cgroup.procs || echo $$ > {mount}/init.scope/cgroup.procs\nretry_until removed {own}\n")
 }

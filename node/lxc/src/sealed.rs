@@ -117,7 +117,8 @@ mod tests {
     #[tokio::test]
     async fn a_copy_cannot_be_changed_and_follows_upgrades() {
         let directory = tempfile::tempdir().unwrap();
-        let (program, next) = (directory.path().join("program"), directory.path().join("next"));
+        let program = directory.path().join("program");
+        let next = directory.path().join("next");
         let kept = SealedProgram::default();
         let install = async |text: &str| {
             std::fs::write(&next, text).unwrap();

@@ -354,7 +354,9 @@ mod tests {
     #[test]
     fn the_name_says_all_about_a_mount() {
         let of = |path: &str, options: &MountOptions| {
-            let (device, path, options) = ("data".to_owned(), path.into(), options.clone());
+            let device = "data".to_owned();
+            let path = path.into();
+            let options = options.clone();
             let disk = Disk { device, source: path, path: Some("/mnt".into()), options, ..Disk::default() };
             source(Path::new("/var/lib/my node/lxc/c1"), &disk)
         };

@@ -69,7 +69,8 @@ impl MicroDriver {
     /// Inspects the host and creates `STATE/micro`. Fails only without that directory; a start says what else is missing.
     pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
         let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
-        let (root, prefix) = (create_engine_directory(&state_dir, "micro")?, check_cgroup_prefix(cgroup_prefix)?);
+        let root = create_engine_directory(&state_dir, "micro")?;
+        let prefix = check_cgroup_prefix(cgroup_prefix)?;
         let host = Arc::new(Host { root, prefix, runner, layout, shared: Arc::default() });
         let (sender, receiver) = mpsc::channel(EVENTS);
         Ok(MicroDriver {
@@ -205,7 +206,8 @@ impl InstanceDriver for MicroDriver {
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
-        let (process, hardware) = (self.running(id).await?, self.host.record(id)?.hardware);
+        let process = self.running(id).await?;
+        let hardware = self.host.record(id)?.hardware;
         let status = self.host.monitor(id).status().await?;
         let used = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
             read_bytes,

@@ -60,7 +60,8 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         let most = vm.disk_limits.get(name).copied().unwrap_or_default();
         let limits = Limits { bytes: [most.read_bytes, most.written_bytes], requests: [most.reads, most.writes] };
         let is_cd = medium == Medium::Cd || path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
-        let (readonly, shared) = (readonly || is_cd, medium == Medium::Shared);
+        let readonly = readonly || is_cd;
+        let shared = medium == Medium::Shared;
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
     if fs::is_dir(&vm.disk) {
@@ -88,7 +89,8 @@ impl Hardware {
         let card = |nic| {
             let tap = Tap::of(nic)?;
             // A userspace switch reads packets as the guest wrote them.
-            let (mtu, offloads) = (tap.mtu.and_then(|mtu| mtu.try_into().ok()), tap.registration.is_empty());
+            let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
+            let offloads = tap.registration.is_empty();
             Ok(Card { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
         Ok(Hardware {

@@ -112,7 +112,9 @@ impl Shared {
 fn load(source: &File) -> io::Result<File> {
     let copy = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
     copy.set_len(source.metadata()?.len())?;
-    let (mut block, zeros, mut offset) = (vec![0; BLOCK], vec![0; BLOCK], 0);
+    let mut block = vec![0; BLOCK];
+    let zeros = vec![0; BLOCK];
+    let mut offset = 0;
     loop {
         offset = match seek(source, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => break,
@@ -145,7 +147,8 @@ mod tests {
         file.write_all_at(&vec![0; 1 << 20], 0).unwrap();
         file.write_all_at(b"state", 8 << 20).unwrap();
         assert!(head(directory.path()).unwrap().is_none(), "it is not complete");
-        let (shared, content) = (Shared::default(), Uuid::new_v4());
+        let shared = Shared::default();
+        let content = Uuid::new_v4();
         let first = shared.open(directory.path(), content).unwrap();
         assert!(Arc::ptr_eq(&first, &shared.open(directory.path(), content).unwrap()));
         assert!(!Arc::ptr_eq(&first, &shared.open(directory.path(), Uuid::new_v4()).unwrap()));

@@ -125,7 +125,8 @@ pub(crate) async fn ensure(
 /// Makes an adopted dnsmasq reload its static leases and names, unless it has these already, and release the leases of
 /// clients that are gone. Returns whether it did; otherwise it has to be restarted.
 async fn reload(state: &State, spec: &BridgeSpec, daemon: &Daemon, hosts: &Hosts) -> Result<bool, Error> {
-    let (before, now) = (state.read(LOADED)?, hosts.text());
+    let before = state.read(LOADED)?;
+    let now = hosts.text();
     if before.as_deref() == Some(&now) {
         return Ok(true);
     }
@@ -212,13 +213,19 @@ fn write_tags(state: &State, spec: &BridgeSpec) -> Result<(), Error> {
 
 /// `lines` is the file with the lines of the user.
 fn files(state: &State, lines: Option<&str>) -> Files {
-    let (pid, leases, hosts, names) = (state.path(PID), state.path(LEASES), state.path(HOSTS), state.path(NAMES));
-    let (all_names, options, tags) = (state.path(ALL_NAMES), state.path(OPTIONS), state.path(TAGS));
+    let pid = state.path(PID);
+    let leases = state.path(LEASES);
+    let hosts = state.path(HOSTS);
+    let names = state.path(NAMES);
+    let all_names = state.path(ALL_NAMES);
+    let options = state.path(OPTIONS);
+    let tags = state.path(TAGS);
     Files { pid, leases, hosts, names, all_names, options, tags, lines: lines.map(|file| state.path(file)) }
 }
 
 async fn find(state: &State, bridge: &IfName) -> Result<Vec<Daemon>, Error> {
-    let (pid_file, name) = (state.path(PID), bridge.clone());
+    let pid_file = state.path(PID);
+    let name = bridge.clone();
     let failed = |source| Error::Daemon { bridge: bridge.clone(), step: "find dnsmasq", source };
     let found = spawn_blocking("find dnsmasq", move || process::find(&pid_file, &name)).await;
     found.map_err(|panicked| failed(io::Error::other(panicked)))?.map_err(failed)

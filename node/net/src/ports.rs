@@ -73,10 +73,12 @@ pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[P
 
 fn chains(ports: &[PortRules]) -> Vec<String> {
     let mut chains = Vec::new();
-    let (mut entries, mut exits) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut exits = Vec::new();
     for port in ports {
         let name = &port.name;
-        let (from, to) = (from(port), to(port));
+        let from = from(port);
+        let to = to(port);
         if let Some(advertised) = advertised(port) {
             chains.push(chain(&format!("nd_{name}"), &advertised));
         }

@@ -137,7 +137,8 @@ impl State {
         if self.read(file)?.as_deref() == Some(text) {
             return Ok(());
         }
-        let (path, new) = (self.path(file), self.path(&format!("{file}.new")));
+        let path = self.path(file);
+        let new = self.path(&format!("{file}.new"));
         fs::write(&new, text)
             .and_then(|()| fs::set_permissions(&new, Permissions::from_mode(0o644)))
             .and_then(|()| fs::rename(&new, &path))

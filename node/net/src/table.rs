@@ -74,13 +74,15 @@ impl Table<'_> {
 
     /// A script that replaces the table, whether it exists or not.
     pub(crate) fn text(&self, chains: &[String]) -> String {
-        let (family, name) = (self.family, &self.name);
+        let family = self.family;
+        let name = &self.name;
         format!("{}table {family} {name} {{\n{}}}\n", self.absent(), chains.join("\n"))
     }
 
     /// Deleting a table that does not exist fails, so it is created first.
     fn absent(&self) -> String {
-        let (family, name) = (self.family, &self.name);
+        let family = self.family;
+        let name = &self.name;
         format!("table {family} {name}\ndelete table {family} {name}\n")
     }
 

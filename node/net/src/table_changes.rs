@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn only_our_tables_count_and_only_in_transactions_of_others() {
-        let (step, end) = (|table| (END - 1, table), (END, ""));
+        let step = |table| (END - 1, table);
+        let end = (END, "");
         assert!(are_changed(&[step("basalt_lab"), step("filter"), end]));
         assert!(are_changed(&[step(MARKER), end, step("basalt_lab"), step("basalt_lab"), end]));
         assert!(!are_changed(&[step("basalt_lab"), step(MARKER), end]));

@@ -31,7 +31,8 @@ pub(crate) async fn ensure(
         Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", "))))
     };
     let routers = dropping(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
-    let (mut sent, mut received) = (dropping(&[Unbridged::Routed], "fib saddr . iif oif missing"), Vec::new());
+    let mut sent = dropping(&[Unbridged::Routed], "fib saddr . iif oif missing");
+    let mut received = Vec::new();
     for (name, _, limits) in all {
         sent.extend(rates::sent(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
         received.extend(rates::received(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));

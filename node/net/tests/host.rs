@@ -68,7 +68,8 @@ fn serves_a_guest_and_cleans_up() {
         // Reachable for other users, so that dnsmasq can drop its privileges.
         fs::set_permissions(bed.dir(), fs::Permissions::from_mode(0o755)).unwrap();
         let web = StaticLease { mac: MAC, ipv4: None, ipv6: None, hostname: DnsName::new("web").ok(), subdomain: None };
-        let (host, spec) = (bed.host(), BridgeSpec { mtu: Some(1400), static_leases: vec![web], ..spec() });
+        let host = bed.host();
+        let spec = BridgeSpec { mtu: Some(1400), static_leases: vec![web], ..spec() };
         host.ensure_bridge(&spec).await.unwrap();
 
         let links = host.list_links().await.unwrap();
@@ -169,7 +170,8 @@ fn masquerades_outgoing_traffic() {
 fn repairs_external_changes() {
     in_namespace(async || {
         let bed = TestBed::new();
-        let (host, spec) = (bed.host(), spec());
+        let host = bed.host();
+        let spec = spec();
         host.ensure_bridge(&spec).await.unwrap();
         let first = bed.daemon("bas0").unwrap();
 
@@ -336,7 +338,8 @@ fn futures_are_send() {
     }
     let dir = tempfile::tempdir().unwrap();
     let host = Host::new(Arc::new(HostRunner), dir.path().to_owned());
-    let (spec, name) = (spec(), name("bas0"));
+    let spec = spec();
+    let name = name("bas0");
     drop(assert_send(host.ensure_bridge(&spec)));
     drop(assert_send(host.ensure_leases(&spec)));
     drop(assert_send(host.remove_bridge(&name)));
@@ -352,7 +355,9 @@ fn futures_are_send() {
 fn veth_pairs_are_created_once_and_removed_together() {
     in_namespace(async || {
         let bed = TestBed::new();
-        let (host, one, other) = (bed.host(), name("pair0"), name("pair1"));
+        let host = bed.host();
+        let one = name("pair0");
+        let other = name("pair1");
         host.ensure_pair(&one, &other).await.unwrap();
         out("ip link set pair1 down");
         let index = |links: &[basalt_net::Link], of: &str| links.iter().find(|l| l.name == of).map(|l| (l.index, l.up));

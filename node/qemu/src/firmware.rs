@@ -139,7 +139,8 @@ mod tests {
         let source = directory.path().join("VARS.fd");
         std::fs::write(&source, "new").unwrap();
         let variables: &'static str = source.to_str().unwrap().to_owned().leak();
-        let (firmware, state) = (Firmware { variables, ..open }, directory.path().join("state"));
+        let firmware = Firmware { variables, ..open };
+        let state = directory.path().join("state");
         std::fs::create_dir(&state).unwrap();
         let path = firmware.variables_in(&state, false).unwrap();
         std::fs::write(&path, "of the guest").unwrap();

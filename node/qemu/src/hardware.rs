@@ -157,7 +157,8 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
     let ports = (0..setup.devices.ports).map(|n| format!("port{n}"));
     let own = matches!(setup.vsock, Vsock::Program(_)).then(|| VSOCK_PORT.to_owned());
     for (n, id) in ports.chain(own).enumerate() {
-        let (slot, function) = (1 + n / 8, n % 8);
+        let slot = 1 + n / 8;
+        let function = n % 8;
         out.device(json!({
             "driver": "pcie-root-port", "id": id, "bus": "pcie.0", "chassis": n + 1,
             "addr": format!("{slot:x}.{function}"), "multifunction": function == 0,
@@ -195,7 +196,8 @@ fn process(out: &mut Arguments, guest: &GuestSpec, setup: &Setup<'_>) {
 }
 
 fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
-    let (memory, processors) = (memory(guest), vm.processors);
+    let memory = memory(guest);
+    let processors = vm.processors;
     let (accelerator, processor) = match setup.accelerator {
         Accelerator::Kvm => ("kvm", format!("host{}", setup.processor)),
         Accelerator::Tcg => ("tcg", "max".to_owned()),
@@ -255,7 +257,8 @@ fn channels(out: &mut Arguments, setup: &Setup<'_>) {
     out.option("-mon", "chardev=qmp,mode=control");
     out.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", file("events.sock")));
     out.option("-mon", "chardev=events,mode=control");
-    let (socket, log) = (file("console.sock"), file("console.log"));
+    let socket = file("console.sock");
+    let log = file("console.log");
     out.option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
     out.option("-serial", "chardev:console");
     if setup.serves_screen.spice {

@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn a_file_is_there_once_it_is_complete() {
         let directory = tempfile::tempdir().unwrap();
-        let (directory, memory) = (directory.path(), vec![7; 3 << 20]);
+        let directory = directory.path();
+        let memory = vec![7; 3 << 20];
         write(directory, "head", &memory[..], None).unwrap();
         assert_eq!(content(directory), None);
         complete(directory).unwrap();

@@ -59,7 +59,8 @@ pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<HostDevice
 
 /// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`give_back`].
 pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: HostDevice) -> Result<(), String> {
-    let (owner, sysfs) = (owner.clone(), Path::new(SYSFS));
+    let owner = owner.clone();
+    let sysfs = Path::new(SYSFS);
     let taken = match device {
         HostDevice::Pci(device) => {
             // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.

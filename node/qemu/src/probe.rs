@@ -68,7 +68,8 @@ pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
     if memory <= free {
         return Ok(());
     }
-    let (memory, free) = (memory >> 20, free >> 20);
+    let memory = memory >> 20;
+    let free = free >> 20;
     Err(format!(
         "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the VM needs {memory} \
          MiB: reserve more with vm.nr_hugepages"

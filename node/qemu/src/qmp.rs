@@ -236,7 +236,8 @@ impl Qmp {
     async fn send_with(&self, line: &[u8], file: &File) -> io::Result<usize> {
         let stream = self.stream.get_ref();
         let send = || -> io::Result<usize> {
-            let (text, files) = ([IoSlice::new(line)], [file.as_raw_fd()]);
+            let text = [IoSlice::new(line)];
+            let files = [file.as_raw_fd()];
             let files = [ControlMessage::ScmRights(&files)];
             Ok(sendmsg::<()>(stream.as_raw_fd(), &text, &files, MsgFlags::empty(), None)?)
         };

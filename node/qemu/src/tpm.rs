@@ -57,15 +57,17 @@ impl Tpm<'_> {
         let log = self.directory.join("tpm.log");
         let null = fs::open("/dev/null").map_err(failed)?.into();
         let profiles = fs::read_to_string(PROFILES).unwrap_or_default();
-        let command = command(&program, (&state, &control), self.user, &profiles);
+        let command = command(&program, &state, &control, self.user, &profiles);
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(PROGRAM, &control, &log).await
     }
 }
 
-fn command(program: &Path, (state, control): (&Path, &Path), user: u32, profiles: &str) -> Vec<String> {
-    let (program, state) = (program.to_string_lossy(), state.to_string_lossy());
-    let (uid, gid) = (format!("--reuid={user}"), format!("--regid={user}"));
+fn command(program: &Path, state: &Path, control: &Path, user: u32, profiles: &str) -> Vec<String> {
+    let program = program.to_string_lossy();
+    let state = state.to_string_lossy();
+    let uid = format!("--reuid={user}");
+    let gid = format!("--regid={user}");
     let control = format!("type=unixio,path={}", control.display());
     let enter = ["/bin/sh", "-ec", ENTER, "sh", &*state];
     let rights = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
@@ -121,7 +123,7 @@ mod tests {
     #[test]
     fn a_profile_of_the_distribution_is_not_entered() {
         let before_program = |profiles: &str| {
-            let all = command(Path::new("/usr/bin/swtpm"), (Path::new("/s"), Path::new("/c")), 7, profiles);
+            let all = command(Path::new("/usr/bin/swtpm"), Path::new("/s"), Path::new("/c"), 7, profiles);
             all[all.iter().position(|word| word == "/usr/bin/swtpm").unwrap() - 1].clone()
         };
         for profiles in ["lxc-start (enforce)\nswtpm (enforce)\n", "/usr/bin/swtpm (complain)\n"] {
@@ -134,7 +136,8 @@ mod tests {
     fn the_state_belongs_to_the_guest() {
         require!(not_root());
         let volume = tempfile::tempdir().unwrap();
-        let (directory, elsewhere) = (volume.path().join(VM_TPM), volume.path().join("hardware.json"));
+        let directory = volume.path().join(VM_TPM);
+        let elsewhere = volume.path().join("hardware.json");
         let own = elsewhere.parent().unwrap().metadata().unwrap().uid();
         let user = own + 7;
         std::fs::write(&elsewhere, "").unwrap();
@@ -155,7 +158,8 @@ mod tests {
     async fn the_program_has_no_rights_of_its_own() {
         const USER: u32 = 0x7000_0077;
         require!(not_root().or_else(|| program().err()));
-        let (directory, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let volume = tempfile::tempdir().unwrap();
         std::fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();
         std::fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
         let tpm = Tpm { directory: directory.path(), state: volume.path(), groups: &[], user: USER };

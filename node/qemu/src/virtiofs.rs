@@ -62,8 +62,10 @@ impl Server<'_> {
         let program = program().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
         let program = program.to_string_lossy().into_owned();
         let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let (socket, name) = (socket(self.directory, self.port), format!("fs{}", self.port));
-        let (place, log) = (self.directory.join(&name), self.directory.join(format!("{name}.log")));
+        let socket = socket(self.directory, self.port);
+        let name = format!("fs{}", self.port);
+        let place = self.directory.join(&name);
+        let log = self.directory.join(format!("{name}.log"));
         for old in [&socket, &log] {
             ignore_missing(fs::remove_file(old)).map_err(failed)?;
         }

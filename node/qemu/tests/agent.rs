@@ -51,7 +51,8 @@ pub(crate) async fn is_absent(bed: &TestBed, guest: &GuestSpec) {
 
 /// Checks each kind of call to the agent.
 pub(crate) async fn serves(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
-    let (agent, id) = (client(bed, guest), guest.id);
+    let agent = client(bed, guest);
+    let id = guest.id;
     let server = agent.server().await.unwrap();
     assert!(agent::program().unwrap().ends_with(&server.name), "{server:?}");
 
@@ -74,7 +75,8 @@ pub(crate) async fn serves(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec
 
 /// Checks that an open connection survives a caller that gives up, and pauses that come during a report.
 pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
-    let (agent, id) = (client(bed, guest), guest.id);
+    let agent = client(bed, guest);
+    let id = guest.id;
     let (io, mut process) = access(driver).exec(id, testing::request(&["cat"])).await.unwrap();
     let GuestIo::Pipes { stdin, stdout: _stdout, stderr: _stderr } = io else { panic!("pipes were asked for") };
 
@@ -103,7 +105,8 @@ pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, gu
 
 /// Checks that a program runs exactly once if one of its websockets comes later than the 5 s that the agent waits for them.
 pub(crate) async fn runs_a_program_despite_a_late_connection(bed: &TestBed, guest: &GuestSpec) {
-    let (socket, proxy) = (bed.log(guest.id, "vsock/guest"), bed.directory.path().join("proxy"));
+    let socket = bed.log(guest.id, "vsock/guest");
+    let proxy = bed.directory.path().join("proxy");
     // The kernel's vsock has no socket to put a proxy in front of.
     if !socket.exists() {
         return;
@@ -143,7 +146,8 @@ async fn gets_another_device(driver: &QemuDriver, id: InstanceId) {
 #[ignore = "make deep"]
 async fn a_vm_with_secure_boot_and_the_agent_from_its_share() {
     let Some(bed) = TestBed::new().await else { return };
-    let (driver, mut guest) = (bed.driver(), bed.guest());
+    let driver = bed.driver();
+    let mut guest = bed.guest();
     let id = guest.id;
     (vm(&mut guest).firmware, vm(&mut guest).agent_cd) = (FirmwareKind::SecureUefi, None);
     driver.prepare(&guest).await.unwrap();

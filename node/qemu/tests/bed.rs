@@ -137,7 +137,8 @@ impl Drop for TestBed {
         if !std::thread::panicking() {
             return;
         }
-        let (root, prefix) = (self.directory.path().to_owned(), self.prefix.clone());
+        let root = self.directory.path().to_owned();
+        let prefix = self.prefix.clone();
         // A runtime of its own, as the test's is unwinding.
         let kill = move || {
             tokio::runtime::Runtime::new().unwrap().block_on(async move {
@@ -229,7 +230,8 @@ impl Deadline {
     #[track_caller]
     pub(crate) fn check(&self, seen: impl Display) {
         let Ok(now) = self.qemu.now() else { panic!("QEMU has ended: {seen}") };
-        let (waited, used) = (self.begun.elapsed(), Duration::from(now).saturating_sub(self.used));
+        let waited = self.begun.elapsed();
+        let used = Duration::from(now).saturating_sub(self.used);
         assert!(used < BOOT && waited < IDLE, "after {waited:.0?}, in which QEMU used {used:.1?} of CPU time: {seen}");
     }
 }

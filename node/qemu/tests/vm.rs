@@ -124,7 +124,8 @@ async fn directories_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpe
     std::fs::create_dir_all(source.join("sub")).unwrap();
     std::fs::write(source.join("sub/file"), "of the host").unwrap();
     let mut more = guest.clone();
-    let (within, path) = ("sub".into(), Some("/srv/files".into()));
+    let within = "sub".into();
+    let path = Some("/srv/files".into());
     more.disks.push(Disk { device: "files".into(), source, within, path, ..Disk::default() });
     let deadline = Deadline::of(driver, guest.id).await;
     let script = "cat /srv/files/file 2>/dev/null; echo > /srv/files/new && rm /srv/files/new && echo ' written'";
@@ -191,7 +192,8 @@ async fn needs_its_machine_type(driver: &QemuDriver, guest: &GuestSpec) {
 fn has_its_hardware(found: &GuestStatus) {
     let command = std::fs::read(format!("/proc/{}/cmdline", found.pid.unwrap())).unwrap();
     let command = String::from_utf8_lossy(&command);
-    let (mac, port) = (nic(0).mac.to_string(), r#""bus":"port4""#);
+    let mac = nic(0).mac.to_string();
+    let port = r#""bus":"port4""#;
     assert!(command.split('\0').any(|word| word.starts_with("pc-q35-")), "{command}");
     assert!(command.split('\0').any(|word| word.contains(&mac) && word.contains(port)), "{command}");
 }

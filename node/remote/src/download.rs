@@ -62,7 +62,8 @@ impl<'a> Download<'a> {
         let total = file.size.or(answer.length());
         self.fits(&answer.url, total.unwrap_or(0))?;
         let mut meter = Meter::new(what, total, self.notify);
-        let (mut hash, mut count) = (Sha256::new(), 0u64);
+        let mut hash = Sha256::new();
+        let mut count = 0u64;
         while let Some(bytes) = answer.chunk().await? {
             count += bytes.len() as u64;
             if file.size.is_some_and(|size| count > size) {
@@ -89,7 +90,8 @@ impl<'a> Download<'a> {
 
     /// Reads a split image as other servers export it: metadata and root in one multipart form.
     async fn parts(&mut self, answer: Answer) -> Result<(), Error> {
-        let (url, total) = (answer.url.clone(), answer.length());
+        let url = answer.url.clone();
+        let total = answer.length();
         self.fits(&url, total.unwrap_or(0))?;
         let content_type = answer.text(&CONTENT_TYPE).unwrap_or_default().to_owned();
         let chunks = futures_util::stream::try_unfold(answer, |mut answer| async move {

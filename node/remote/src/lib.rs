@@ -162,7 +162,7 @@ impl Remotes for NodeRemotes {
             .files(self.cluster.standing().me, image, |node| view.online(node))
             .await
             .map_err(|why| PortError::Unavailable(why.to_string()))?;
-        Ok(push::send(&self.fetcher, &access, (image, &files), target, notify).await?)
+        Ok(push::send(&self.fetcher, &access, image, &files, target, notify).await?)
     }
 }
 

@@ -64,7 +64,8 @@ fn is_in(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
 pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await;
     let mut stream = stream.map_err(|error| io::Error::other(format!("cannot connect to the proxy: {error}")))?;
-    let (host, port) = (url.host(), url.port());
+    let host = url.host();
+    let port = url.port();
     let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let login = proxy.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
     let login = login.unwrap_or_default();

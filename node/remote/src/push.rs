@@ -27,7 +27,8 @@ const LARGEST: usize = 4 << 20;
 pub(super) async fn send(
     fetcher: &Fetcher,
     access: &ServerAccess,
-    (image, files): (&Image, &ImageFiles),
+    image: &Image,
+    files: &ImageFiles,
     target: &PushTarget,
     notify: Notify<'_>,
 ) -> Result<(), Error> {
@@ -96,7 +97,8 @@ async fn form(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error>
              Content-Type: application/octet-stream\r\n\r\n"
         ))
     };
-    let (first, second) = (part("", "metadata"), part("\r\n", name));
+    let first = part("", "metadata");
+    let second = part("\r\n", name);
     let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
     let size = (first.len() + second.len() + end.len()) as u64 + meta_size + root_size;
     let one = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);

@@ -27,7 +27,8 @@ pub(super) async fn look(
     base: &Url,
     wanted: &RemoteImage,
 ) -> Result<Offer, Error> {
-    let (name, project) = (&wanted.name, wanted.source.project.as_str());
+    let name = &wanted.name;
+    let project = wanted.source.project.as_str();
     let none = || Error::Missing(format!("Image {name:?} on {base}"));
     let target = match Fingerprint::new(name.as_str()) {
         Ok(_) => name.clone(),

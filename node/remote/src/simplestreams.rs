@@ -61,7 +61,7 @@ pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], s
             let query = Query { name: "", kind, architectures, squashfs };
             let newest = product.versions.iter().rev().find_map(|(serial, version)| {
                 let build = version.builds(&query).into_iter().next()?;
-                let offer = product.offer(base, (serial, version), &build).ok()?;
+                let offer = product.offer(base, serial, version, &build).ok()?;
                 let built_at = build_date(serial).unwrap_or(Timestamp::NEVER);
                 Some(ListedImage {
                     offer,
@@ -183,7 +183,7 @@ pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Resul
             named = true;
             for (serial, version) in product.versions.iter().rev() {
                 if let Some(build) = version.builds(query).into_iter().next() {
-                    return product.offer(base, (serial, version), &build);
+                    return product.offer(base, serial, version, &build);
                 }
             }
         }
@@ -209,7 +209,7 @@ fn by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> Option
             for (serial, version) in &product.versions {
                 let fits = |build: &Build<'_>| build.fingerprint.as_str().starts_with(query.name);
                 if let Some(build) = version.builds(&any).into_iter().find(fits) {
-                    return Some(product.offer(base, (serial, version), &build));
+                    return Some(product.offer(base, serial, version, &build));
                 }
             }
         }
@@ -225,7 +225,7 @@ impl Product {
         self.aliases.split(',').map(str::trim).any(|alias| !alias.is_empty() && (alias == name || Some(alias) == plain))
     }
 
-    fn offer(&self, base: &Url, (serial, version): (&str, &Version), build: &Build<'_>) -> Result<Offer, Error> {
+    fn offer(&self, base: &Url, serial: &str, version: &Version, build: &Build<'_>) -> Result<Offer, Error> {
         let file = |item: &Item| {
             let sha256 = Fingerprint::new(item.sha256.as_str());
             let sha256 = sha256.map_err(|_| Error::broken(base, format!("provides no sha256 for {}", item.path)))?;

@@ -48,10 +48,12 @@ mod tests {
 
     #[test]
     fn doubles_to_the_limit_and_resets() {
-        let (min, max) = (Duration::from_millis(100), Duration::from_secs(1));
+        let min = Duration::from_millis(100);
+        let max = Duration::from_secs(1);
         let mut backoff = Backoff::seeded(min, max, 7);
         for step in [100u64, 200, 400, 800, 1000, 1000, 1000] {
-            let (delay, step) = (backoff.next_delay(), Duration::from_millis(step));
+            let delay = backoff.next_delay();
+            let step = Duration::from_millis(step);
             assert!(delay <= step && delay >= step / 2, "{delay:?} for {step:?}");
         }
         backoff.reset();
@@ -61,7 +63,8 @@ mod tests {
     #[test]
     fn one_seed_one_sequence() {
         let make = || Backoff::seeded(Duration::from_millis(3), Duration::from_secs(9), 42);
-        let (mut a, mut b) = (make(), make());
+        let mut a = make();
+        let mut b = make();
         assert!((0..20).all(|_| a.next_delay() == b.next_delay()));
     }
 }

@@ -132,7 +132,8 @@ mod tests {
     async fn waits_for_the_last_guard() {
         let gate = Gate::new();
         gate.empty().await;
-        let (a, b) = (gate.enter("a"), gate.enter("b"));
+        let a = gate.enter("a");
+        let b = gate.enter("b");
         assert_eq!((gate.names(), gate.len()), (vec!["a", "b"], 2));
         drop(a);
         assert!(tokio::time::timeout(Duration::from_secs(1), gate.empty()).await.is_err());
@@ -144,7 +145,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waits_for_those_of_one_name() {
         let gate = Gate::new();
-        let (first, second, _other) = (gate.enter("a"), gate.enter("a"), gate.enter("b"));
+        let first = gate.enter("a");
+        let second = gate.enter("a");
+        let _other = gate.enter("b");
         drop(first);
         assert!(tokio::time::timeout(Duration::from_secs(1), gate.without("a")).await.is_err());
         tokio::join!(gate.without("a"), async { drop(second) });

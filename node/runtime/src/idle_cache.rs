@@ -63,7 +63,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_value_is_dropped_once_it_is_idle() {
-        let (cache, timeout, value) = (IdleCache::default(), Duration::from_secs(10), Arc::new(()));
+        let cache = IdleCache::default();
+        let timeout = Duration::from_secs(10);
+        let value = Arc::new(());
         assert_eq!(cache.get(1, timeout, async { Err("failed") }).await, Err("failed"));
         cache.get(1, timeout, async { Ok::<_, ()>(value.clone()) }).await.unwrap();
         for _ in 0..3 {

@@ -60,8 +60,8 @@ async fn find(
 ) -> Result<(Repository, VolumeId, Saved), PortError> {
     let missing = || PortError::NotFound(format!("Backup {id:?}"));
     let (series, guid) = id.split_once('.').ok_or_else(missing)?;
-    let (series, guid): (VolumeId, Guid) =
-        (series.parse().map_err(|_| missing())?, guid.parse().map_err(|_| missing())?);
+    let series: VolumeId = series.parse().map_err(|_| missing())?;
+    let guid: Guid = guid.parse().map_err(|_| missing())?;
     let backup_target = backup_targets.open(backup_target).await.map_err(reported)?;
     let saved = backup_target.saved(series).await.map_err(reported)?.into_iter().find(|saved| saved.guid == guid);
     Ok((backup_target, series, saved.ok_or_else(missing)?))
@@ -114,7 +114,8 @@ fn grouped(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
             };
             backup.size += part.size;
             backup.damaged |= part.damaged;
-            let (pool, name) = (index.pool.clone(), index.name.clone());
+            let pool = index.pool.clone();
+            let name = index.name.clone();
             backup.volumes.push(AttachedVolume { id: part.id, pool, name, devices: Vec::new() });
         }
     }
@@ -146,8 +147,9 @@ impl Port for NodeBackupTargets {
         let index = index(&backup_target, series, &saved).await.map_err(reported)?;
         let volumes: Vec<VolumeId> =
             index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
-        backup_target.check_group((series, saved.guid), &volumes).await.map_err(reported)?;
-        let (pools, incoming_volumes) = (Arc::clone(&self.pools), Arc::clone(&self.incoming_volumes));
+        backup_target.check_group(series, saved.guid, &volumes).await.map_err(reported)?;
+        let pools = Arc::clone(&self.pools);
+        let incoming_volumes = Arc::clone(&self.incoming_volumes);
         Ok(Box::new(Opened {
             index,
             content: Content { backup_target, series, guid: saved.guid, check, pools, origin },
@@ -223,7 +225,8 @@ struct Rest {
 #[async_trait]
 impl IncomingVolume for Rest {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        let id = self.id;
+        let incoming_volumes = Arc::clone(&self.incoming_volumes);
         incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }

@@ -31,7 +31,8 @@ pub struct AllFiles {
 
 impl AllFiles {
     pub fn new(containers: NodeFiles, paused: Arc<Paused>) -> Self {
-        let (cluster, drivers) = (containers.cluster.clone(), containers.drivers.clone());
+        let cluster = containers.cluster.clone();
+        let drivers = containers.drivers.clone();
         let vms = ServedFiles(Agents { cluster, drivers, paused });
         Self { containers, vms }
     }

@@ -47,7 +47,8 @@ impl ImageUpload for Upload {
     }
 
     async fn finish(self: Box<Self>) -> Result<ImageFacts, PortError> {
-        let (image_cache, cluster) = (Arc::clone(&self.image_cache), Arc::clone(&self.cluster));
+        let image_cache = Arc::clone(&self.image_cache);
+        let cluster = Arc::clone(&self.cluster);
         let info = self.import.finish(None).await.map_err(error)?;
         image_cache.protect(info.fingerprint.clone(), &cluster.view());
         Ok(facts(info))
@@ -62,7 +63,8 @@ impl Images for NodeImages {
 
     async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError> {
         let import = self.image_cache.store.begin_import().await.map_err(error)?;
-        let (image_cache, cluster) = (Arc::clone(&self.image_cache), Arc::clone(&self.cluster));
+        let image_cache = Arc::clone(&self.image_cache);
+        let cluster = Arc::clone(&self.cluster);
         Ok(Box::new(Upload { import, in_rootfs: false, image_cache, cluster }))
     }
 

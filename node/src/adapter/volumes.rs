@@ -160,7 +160,8 @@ struct Complete {
 #[async_trait]
 impl IncomingVolume for Complete {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        let id = self.id;
+        let incoming_volumes = Arc::clone(&self.incoming_volumes);
         incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }

@@ -225,7 +225,10 @@ mod tests {
         let host = Host::new(Arc::new(ScriptedRunner::new()), std::env::temp_dir());
         let networks = Arc::new(Networks::new(Arc::new(host)));
         let (sender, pools) = watch::channel(BTreeMap::new());
-        let (me, missing_facilities, clock, copies) = (NodeId(1), Vec::new(), Clock::default(), watch::channel(None).1);
+        let me = NodeId(1);
+        let missing_facilities = Vec::new();
+        let clock = Clock::default();
+        let copies = watch::channel(None).1;
         let warnings = HostWarnings {
             cluster: cluster.clone(),
             me,
@@ -275,7 +278,9 @@ mod tests {
         let host = Host::new(Arc::new(ScriptedRunner::new()), std::env::temp_dir());
         let networks = Arc::new(Networks::new(Arc::new(host)));
         let missing_facilities = vec!["no lxcfs".to_owned()];
-        let (pools, copies, clock) = (watch::channel(BTreeMap::new()).1, watch::channel(None).1, Clock::default());
+        let pools = watch::channel(BTreeMap::new()).1;
+        let copies = watch::channel(None).1;
+        let clock = Clock::default();
         let me = NodeId(1);
         let warnings = HostWarnings {
             cluster: cluster.clone(),

@@ -139,7 +139,8 @@ async fn loaded(northbound: &dyn Northbound) {
 
 /// Compares the rows on a blocking thread: with many ports this takes some milliseconds.
 async fn compare(view: &StateView, northbound: &dyn Northbound, unit: &str) -> Result<Vec<Finding>, String> {
-    let (view, unit) = (view.clone(), unit.to_owned());
+    let view = view.clone();
+    let unit = unit.to_owned();
     let snapshot = northbound.snapshot().map_err(|e| chain(&e))?;
     let work = basalt_runtime::spawn_blocking("doctor", move || {
         let owner = view.cluster_id;

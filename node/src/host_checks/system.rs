@@ -13,7 +13,8 @@ const CONTAINER_IDS: Range<u64> = 1_000_000..1 << 31;
 pub(crate) fn subordinate_ids(host: &Host) -> Vec<Finding> {
     let overlapping = |line: &str| {
         let [user, first, count] = line.trim().split(':').collect::<Vec<_>>()[..] else { return None };
-        let (first, count): (u64, u64) = (first.parse().ok()?, count.parse().ok()?);
+        let first: u64 = first.parse().ok()?;
+        let count: u64 = count.parse().ok()?;
         let overlaps = first < CONTAINER_IDS.end && first.saturating_add(count) > CONTAINER_IDS.start;
         // LXD and Incus install such ranges, for accounts that are as powerful as root.
         let is_root = ["root", "0", "lxd", "_lxd", "incus"].contains(&user);

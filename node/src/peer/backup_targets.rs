@@ -69,7 +69,8 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
 
 /// Returns the directory of a target on this member.
 fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
-    let (view, me) = (cluster.view(), cluster.standing().me);
+    let view = cluster.view();
+    let me = cluster.standing().me;
     let found = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
     let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.owner == Some(me));
     let path = found.and_then(|found| keys::backup_target::PATH.of(&found.config));
@@ -123,7 +124,8 @@ impl PeerDirectory {
     }
 
     fn failure(&self, status: StatusCode, text: &[u8]) -> Error {
-        let (what, why) = (self.place(), String::from_utf8_lossy(text).into_owned());
+        let what = self.place();
+        let why = String::from_utf8_lossy(text).into_owned();
         match status {
             StatusCode::NOT_FOUND => Error::NotFound { what },
             StatusCode::INSUFFICIENT_STORAGE => {

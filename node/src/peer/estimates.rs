@@ -32,13 +32,14 @@ pub fn routes(estimates: Estimates) -> Router {
         State(estimates): State<Estimates>,
         Path((id, to, pool)): Path<(VolumeId, NodeId, PoolName)>,
     ) -> Json<Option<u64>> {
-        Json(estimates.local(id, (to, &pool)).await)
+        Json(estimates.local(id, to, &pool).await)
     }
     async fn copy(
         State(Estimates { sender, clock, .. }): State<Estimates>,
         Path((id, pool)): Path<(VolumeId, PoolName)>,
     ) -> Json<Option<StandbyCopy>> {
-        let (view, me) = (sender.cluster.view(), sender.cluster.standing().me);
+        let view = sender.cluster.view();
+        let me = sender.cluster.standing().me;
         Json(StandbyCopy::find((&view, &sender.pools), (me, Moment::now(&clock)), id, &pool).await)
     }
     async fn least_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
@@ -56,7 +57,7 @@ impl Estimates {
     pub async fn bytes(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
         if owner == self.sender.cluster.standing().me {
-            return self.local(id, (to, pool)).await;
+            return self.local(id, to, pool).await;
         }
         self.peers.get_json(owner, &format!("{VOLUMES}/{id}/estimate/{to}/{pool}"), MEASURING).await.unwrap_or(None)
     }
@@ -78,7 +79,7 @@ impl Estimates {
         measured.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }
 
-    async fn local(&self, id: VolumeId, (to, pool): (NodeId, &PoolName)) -> Option<u64> {
+    async fn local(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
         let copy = if self.sender.cluster.view().is_copied_to(to, id) {
             self.peers.get_json(to, &format!("{VOLUMES}/{id}/copy/{pool}"), DEADLINE).await.unwrap_or(None)
         } else {

@@ -84,22 +84,19 @@ pub async fn run(
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = callback::run(cluster.clone(), peers.clone(), heartbeats.clone()) => {}
-        () = send(&*cluster, &peers, &space, (&heartbeats, &leases)) => {}
+        () = send(&*cluster, &peers, &space, &heartbeats, &leases) => {}
     }
 }
 
-async fn send(
-    cluster: &dyn Cluster,
-    peers: &PeerClient,
-    space: &PoolSpace,
-    (heartbeats, leases): (&Heartbeats, &Leases),
-) {
+async fn send(cluster: &dyn Cluster, peers: &PeerClient, space: &PoolSpace, heartbeats: &Heartbeats, leases: &Leases) {
     let mut tick = tokio::time::interval(BEAT);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut connection, mut renewed) = (None, None);
+    let mut connection = None;
+    let mut renewed = None;
     loop {
         tick.tick().await;
-        let (asked, view) = (host_info::uptime(), cluster.view());
+        let asked = host_info::uptime();
+        let view = cluster.view();
         let length = rules::length(threshold(&view));
         leases.grants().follow(length, Instant::now());
         leases.grants().note_running(Instant::now());
@@ -124,7 +121,7 @@ async fn send(
             Some(leader) if leader == standing.me => leases.grant(standing.me, &standing),
             // Several attempts have to fit into a lease.
             Some(leader) => {
-                match timeout((length / 5).min(TIMEOUT), ask(peers, (leader, &mut connection), &beat)).await {
+                match timeout((length / 5).min(TIMEOUT), ask(peers, leader, &mut connection, &beat)).await {
                     Ok(Ok(granted)) => granted,
                     failed => {
                         if let Ok(Err(error)) = failed {
@@ -150,7 +147,8 @@ async fn send(
 /// Sends a heartbeat. Returns the lease that the leader grants, if it does. Only a connection that has worked is `kept`.
 async fn ask(
     peers: &PeerClient,
-    (leader, kept): (NodeId, &mut Option<Connection>),
+    leader: NodeId,
+    kept: &mut Option<Connection>,
     beat: &Beat,
 ) -> Result<Option<Grant>, PortError> {
     let mut connection = match kept.take() {

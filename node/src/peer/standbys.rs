@@ -84,7 +84,8 @@ impl PeerStandbys {
 
     /// Returns the members that have a copy of each instance, with its age in seconds.
     pub(crate) async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        let (view, me) = (self.cluster.view(), self.cluster.standing().me);
+        let view = self.cluster.view();
+        let me = self.cluster.standing().me;
         let keepers: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
         let others = keepers.into_iter().filter(|node| *node != me && view.online(*node));
         let asked = others

@@ -41,7 +41,8 @@ impl PeerTraffic {
 
     /// Adds the sums of the other members to `own`. A member that does not answer counts with its last answer.
     pub async fn total(&self, month: u32, mut own: Traffic) -> Traffic {
-        let (view, me) = (self.cluster.view(), self.cluster.standing().me);
+        let view = self.cluster.view();
+        let me = self.cluster.standing().me;
         let path = &format!("{}/{month}", super::TRAFFIC);
         let others = view.members.keys().copied().filter(|node| *node != me && view.online(*node));
         let ask = |node| async move { Some((node, (month, self.peers.get_json(node, path, DEADLINE).await.ok()?))) };

@@ -63,7 +63,8 @@ impl Records {
     /// Runs until `shutdown`, which should come after the last request, and holds it open for the last round.
     pub async fn run(mut self, shutdown: Shutdown) {
         let _guard = shutdown.guard("records of volumes");
-        let (mut seen, mut stored) = (StateView::default(), Instant::now());
+        let mut seen = StateView::default();
+        let mut stored = Instant::now();
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
             self.follow(&seen, &view, &shutdown).await;
@@ -154,7 +155,8 @@ impl Records {
     }
 
     async fn store(&self) {
-        let (directory, written) = (self.state_dir.clone(), serde_json::to_vec(&self.written).unwrap_or_default());
+        let directory = self.state_dir.clone();
+        let written = serde_json::to_vec(&self.written).unwrap_or_default();
         let store = move || Tree::open(&directory)?.replace(FILE, &written, 0o600);
         if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
             tracing::debug!(%error, "all volume records will be rewritten after a restart");
@@ -227,7 +229,8 @@ mod tests {
         assert_eq!(changed(&seen, &seen, NodeId(1)), BTreeSet::new());
         let edit = VolumeCommand::Update { id: first, expect: None, description: "d".into(), config: BTreeMap::new() };
         assert_eq!(after(Command::Volume(edit)), BTreeSet::from([first]));
-        let (name, config) = (PoolName::new("p").unwrap(), testing::map(&[("source", "/srv/p")]));
+        let name = PoolName::new("p").unwrap();
+        let config = testing::map(&[("source", "/srv/p")]);
         let place = PoolCommand::SetMemberConfig { name, node: NodeId(1), config };
         assert_eq!(after(Command::Pool(place)), BTreeSet::from([first, second]), "all name their pool");
     }

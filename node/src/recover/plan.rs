@@ -136,7 +136,8 @@ impl Planner {
         for mut copies in all.into_values() {
             copies.sort_by_key(|copy| copy.find.epoch);
             let Some(newest) = copies.pop() else { continue };
-            let (what, place) = (what(&newest.record.of), self.place(newest.node, &newest.find.pool));
+            let what = what(&newest.record.of);
+            let place = self.place(newest.node, &newest.find.pool);
             for old in copies {
                 let older = self.place(old.node, &old.find.pool);
                 self.plan

@@ -173,7 +173,8 @@ fn own_part(pool: &Pool, me: NodeId) -> Pool {
 fn addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
     let ports = port::addressed(state, instance).into_iter().filter(|port| port.network.spans());
     let held = ports.filter_map(|port| {
-        let (held, network) = (port.address?, port.network.id());
+        let held = port.address?;
+        let network = port.network.id();
         Some(Allocation { instance: instance.id, device: port.device, network, ipv4: held.ipv4, ipv6: held.ipv6 })
     });
     held.collect()
@@ -210,7 +211,8 @@ mod tests {
     #[test]
     fn a_record_is_of_one_volume() {
         let data = CustomVolume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
-        let (mut state, id) = (ClusterState::default(), data.id);
+        let mut state = ClusterState::default();
+        let id = data.id;
         for command in [
             Command::Cluster(ClusterCommand::Init(Box::new(testing::init()))),
             Command::Pool(PoolCommand::Add(testing::pool("p"))),

@@ -108,7 +108,7 @@ impl Search {
             let held = finds.values().flat_map(|finds| &finds.volumes).filter(|find| find.pool == name);
             let held = held.map(|find| (find.id, find.epoch)).collect();
             let own = finds.entry(self.cluster.standing().me).or_default();
-            match unheld(view, (&name, &pool), &held).await {
+            match unheld(view, &name, &pool, &held).await {
                 Ok(found) => {
                     added.extend(found.iter().filter(|find| matches!(find.reported, Reported::Record(_))).cloned());
                     own.volumes.extend(found);
@@ -198,7 +198,8 @@ impl Search {
 /// Returns the unknown volumes in a shared pool, except those that are `held` with their present stamps.
 async fn unheld(
     view: &ClusterState,
-    (name, pool): (&PoolName, &SharedPool),
+    name: &PoolName,
+    pool: &SharedPool,
     held: &BTreeSet<(VolumeId, Epoch)>,
 ) -> Result<Vec<Find>, StepError> {
     let mut found = Vec::new();
@@ -210,7 +211,9 @@ async fn unheld(
             Ok(view) => read(view.volume(), id).await,
             Err(error) => Reported::Nothing { why: StepError::from(error).to_string() },
         };
-        let (pool, epoch, snapshots) = (name.clone(), stored.next_epoch, stored.snapshots);
+        let pool = name.clone();
+        let epoch = stored.next_epoch;
+        let snapshots = stored.snapshots;
         found.push(Find { pool, id, epoch, snapshots, running: None, reported });
     }
     Ok(found)

@@ -60,7 +60,8 @@ fn seal(content: &[u8]) -> Vec<u8> {
 
 fn unseal(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
     // The head first: a file that was named by mistake may be huge.
-    let (mut magic, mut rest) = (Vec::new(), Vec::new());
+    let mut magic = Vec::new();
+    let mut rest = Vec::new();
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     ensure!(MAGIC.starts_with(&magic), "it was not written by `basaltd --save-state`");
     file.read_to_end(&mut rest)?;

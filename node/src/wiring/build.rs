@@ -69,7 +69,8 @@ pub(super) struct Built {
 /// Builds all components.
 pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Result<Built> {
     let supervisor = Supervisor::new(shutdown.clone());
-    let (registry, clock) = (prometheus::Registry::new(), Clock::default());
+    let registry = prometheus::Registry::new();
+    let clock = Clock::default();
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
     // Must run before anything is written to the state directory: an empty directory is named differently from one left by an
     // older release.
@@ -85,17 +86,20 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let (links, missing_facilities) = (diagnostics.links.clone(), facts.missing_facilities.clone());
+    let links = diagnostics.links.clone();
+    let missing_facilities = facts.missing_facilities.clone();
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
     let backup_targets = backup_targets(config, &cluster, &peers, &clock);
-    let (samples, paused) = (Arc::new(Samples::default()), Arc::new(Paused::default()));
-    let (heartbeats, space) = (Arc::new(Heartbeats::default()), Arc::new(PoolSpace::default()));
+    let samples = Arc::new(Samples::default());
+    let paused = Arc::new(Paused::default());
+    let heartbeats = Arc::new(Heartbeats::default());
+    let space = Arc::new(PoolSpace::default());
 
     let others = Arc::new(PeerLiveStates::new(cluster.clone(), peers.clone()));
-    let standbys = standbys((&cluster, &pools, &peers), &clock);
-    let telemetry = telemetry(config, (others, standbys), &networks, (&samples, &heartbeats, &space));
+    let standbys = standbys(&cluster, &pools, &peers, &clock);
+    let telemetry = telemetry(config, others, standbys, &networks, &samples, &heartbeats, &space);
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
@@ -103,13 +107,13 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let watching = own_guests.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
     supervisor.spawn("own guests", basalt_runtime::OnExit::Fatal, watching);
     let shown: Arc<dyn Cluster> = own_guests;
-    let tasks = tasks((&shown, &pools, &peers), &image_cache, &remotes, shutdown);
+    let tasks = tasks(&shown, &pools, &peers, &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
-        volumes: volumes((&volume_sender, &peers, &clock), &image_cache, &incoming_volumes),
+        volumes: volumes(&volume_sender, &peers, &clock, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
-        migrations: migrations(config, runner, &remotes, (&volume_sender, &incoming_volumes)),
+        migrations: migrations(config, runner, &remotes, &volume_sender, &incoming_volumes),
         backup_targets: stored_backups(&backup_targets, &pools, &incoming_volumes),
         files: files(&cluster, &pools, &engine.drivers, &paused),
         telemetry: telemetry.clone(),
@@ -168,19 +172,19 @@ fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     spawner.spawn("usage history", level_guard::after_rise(api.tasks.cluster.clone(), recorder.run()));
 }
 
-fn standbys(
-    (cluster, pools, peers): (&Arc<dyn Cluster>, &Arc<Pools>, &Arc<PeerClient>),
-    clock: &Clock,
-) -> PeerStandbys {
+fn standbys(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, peers: &Arc<PeerClient>, clock: &Clock) -> PeerStandbys {
     PeerStandbys { cluster: cluster.clone(), pools: pools.clone(), peers: peers.clone(), clock: clock.clone() }
 }
 
 /// Builds the source of measurements, from what the agent and the heartbeats keep current.
 fn telemetry(
     config: &Config,
-    (others, standbys): (Arc<PeerLiveStates>, PeerStandbys),
+    others: Arc<PeerLiveStates>,
+    standbys: PeerStandbys,
     networks: &Arc<Networks>,
-    (samples, heartbeats, space): (&Arc<Samples>, &Arc<Heartbeats>, &Arc<PoolSpace>),
+    samples: &Arc<Samples>,
+    heartbeats: &Arc<Heartbeats>,
+    space: &Arc<PoolSpace>,
 ) -> Arc<NodeTelemetry> {
     Arc::new(NodeTelemetry {
         samples: samples.clone(),
@@ -231,10 +235,12 @@ fn networking(
     let host = Arc::new(basalt_net::Host::new(runner.clone(), config.state_dir.join("networks")));
     let networks = Arc::new(Networks::new(host.clone()));
     let switch = engine::switch(config, host_network)?;
-    let (options, links) = (config.ovn.clone(), Arc::new(OvnConnections::default()));
+    let options = config.ovn.clone();
+    let links = Arc::new(OvnConnections::default());
     let overlay = switch.clone().map(|switch| Overlay::new(switch, options.clone(), host, runner.clone()));
     let overlay = overlay.map(Arc::new);
-    let (cluster, directory) = (cluster.clone(), config.state_dir.join("ovn-trace"));
+    let cluster = cluster.clone();
+    let directory = config.state_dir.join("ovn-trace");
     let diagnostics = Diagnostics { cluster, options, switch, overlay: overlay.clone(), links, runner, directory };
     Ok((networks, overlay, diagnostics))
 }
@@ -245,7 +251,9 @@ fn image_cache(config: &Config, peers: &Arc<PeerClient>) -> Arc<ImageCache> {
 }
 
 fn volumes(
-    (sender, peers, clock): (&Arc<VolumeSender>, &Arc<PeerClient>, &Clock),
+    sender: &Arc<VolumeSender>,
+    peers: &Arc<PeerClient>,
+    clock: &Clock,
     image_cache: &Arc<ImageCache>,
     incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeVolumes> {
@@ -262,10 +270,13 @@ fn migrations(
     config: &Config,
     runner: Arc<dyn CommandRunner>,
     remotes: &Arc<NodeRemotes>,
-    (sender, incoming_volumes): (&Arc<VolumeSender>, &Arc<IncomingVolumes>),
+    sender: &Arc<VolumeSender>,
+    incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeMigrations> {
     let rsync = Rsync::new(runner, config.state_dir.join("rsync"));
-    let (remotes, sender, incoming_volumes) = (remotes.clone(), sender.clone(), incoming_volumes.clone());
+    let remotes = remotes.clone();
+    let sender = sender.clone();
+    let incoming_volumes = incoming_volumes.clone();
     Arc::new(NodeMigrations { remotes, sender, incoming_volumes, rsync })
 }
 
@@ -274,7 +285,8 @@ fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, paused: &Arc<Paused>) -
 }
 
 fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers, paused: &Arc<Paused>) -> Arc<AllFiles> {
-    let (cluster, pools) = (cluster.clone(), pools.clone());
+    let cluster = cluster.clone();
+    let pools = pools.clone();
     Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }, paused.clone()))
 }
 
@@ -284,7 +296,8 @@ fn volume_sender(
     drivers: &Drivers,
     supervisor: &Supervisor,
 ) -> Arc<VolumeSender> {
-    let (cluster, pools) = (cluster.clone(), pools.clone());
+    let cluster = cluster.clone();
+    let pools = pools.clone();
     Arc::new(VolumeSender {
         cluster,
         pools,
@@ -296,7 +309,9 @@ fn volume_sender(
 
 /// Builds what long-running work needs.
 fn tasks(
-    (cluster, pools, peers): (&Arc<dyn Cluster>, &Arc<Pools>, &Arc<PeerClient>),
+    cluster: &Arc<dyn Cluster>,
+    pools: &Arc<Pools>,
+    peers: &Arc<PeerClient>,
     image_cache: &Arc<ImageCache>,
     remotes: &Arc<NodeRemotes>,
     shutdown: &Shutdown,
@@ -313,7 +328,9 @@ fn backup_targets(
     clock: &Clock,
 ) -> Arc<BackupTargets> {
     let stores = Stores::new(cluster.clone(), config.image_ca_file.clone());
-    let (cluster, peers, keys) = (cluster.clone(), peers.clone(), config.backup_keys.clone());
+    let cluster = cluster.clone();
+    let peers = peers.clone();
+    let keys = config.backup_keys.clone();
     Arc::new(BackupTargets { cluster, peers, stores, keys, since: clock.now() })
 }
 

@@ -40,7 +40,8 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
     let mut with_pools = None;
     let (drivers, boot) = match config.engine {
         Engine::Lxc => {
-            let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
+            let state_dir = config.state_dir.clone();
+            let cgroup_prefix = config.cgroup_prefix.clone();
             let options = Options { state_dir, cgroup_prefix, runner, supervisor: supervisor.clone() };
             let Options { state_dir, cgroup_prefix, runner, supervisor } = options.clone();
             let lxc = LxcDriver::new(LxcOptions { state_dir, cgroup_prefix, runner, supervisor });
@@ -80,7 +81,8 @@ pub(super) fn guard_settings(config: &Config) -> guard::Settings {
         Engine::Lxc => "lxc",
         Engine::Fake => "fake",
     };
-    let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
+    let state_dir = config.state_dir.clone();
+    let cgroup_prefix = config.cgroup_prefix.clone();
     guard::Settings { state_dir, cgroup_prefix, engine: engine.to_owned() }
 }
 

@@ -24,7 +24,9 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
     let spawner = &services.tasks.spawner;
     for driver in services.drivers.all() {
         let Some(mut calls) = driver.guest_calls().and_then(|guests| guests.calls()) else { continue };
-        let (api, driver, each) = (Arc::clone(api), Arc::clone(driver), spawner.clone());
+        let api = Arc::clone(api);
+        let driver = Arc::clone(driver);
+        let each = spawner.clone();
         spawner.spawn("calls of guests", async move {
             while let Some(call) = calls.recv().await {
                 each.spawn("call of a guest", serve(Arc::clone(&api), Arc::clone(&driver), call));

@@ -74,7 +74,8 @@ pub(super) async fn open(
     let console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
     let router = console(routes.clone().merge(guard.protect(join::routes(admission))));
     supervisor.spawn("api tls", OnExit::Fatal, {
-        let (stop, reception) = (stop.clone(), reception.clone());
+        let stop = stop.clone();
+        let reception = reception.clone();
         async move { basalt_api::serve_tls(public, reception, router, limits, stop).await }
     });
     let web_tls = TlsSlot::default();
@@ -87,7 +88,7 @@ pub(super) async fn open(
     let cluster_port = bind(config.cluster_listen).await?;
     // Last: an address for browsers or metrics must not take the place of these.
     for (name, service) in [
-        ("web port", web::service(console(routes.clone()), (web_tls, services.cluster.clone()), &reception, limits)),
+        ("web port", web::service(console(routes.clone()), web_tls, services.cluster.clone(), &reception, limits)),
         ("metrics port", metrics::service(routes.clone(), reception, limits)),
     ] {
         let serving = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
@@ -150,7 +151,8 @@ fn cluster_router(
 ) -> Router {
     let telemetry = services.telemetry.clone();
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
-    let (sender, peers) = (services.volume_sender.clone(), services.peers.clone());
+    let sender = services.volume_sender.clone();
+    let peers = services.peers.clone();
     let callers = Arc::new(Callers { cluster: raft.clone(), known: Mutex::default() });
     let internal = Router::new()
         .merge(crate::peer::history::routes(api.history()))
@@ -217,7 +219,8 @@ impl Callers {
 
     fn find(&self, origin: Option<&Origin>) -> Option<Caller> {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
-        let (view, shown) = (self.cluster.view(), &certificate.fingerprint);
+        let view = self.cluster.view();
+        let shown = &certificate.fingerprint;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = known.get(shown).filter(|id| view.is_certificate_of(**id, shown.as_str())) {
             return Some(Caller(*id));

@@ -214,7 +214,9 @@ fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
 
 fn watch_pools(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, space, supervisor, registry, .. } = services;
-    let (cluster, pools, space) = (cluster.clone(), pools.clone(), space.clone());
+    let cluster = cluster.clone();
+    let pools = pools.clone();
+    let space = space.clone();
     let watching = PoolWatch { cluster, pools, space, metrics: PoolMetrics::register(registry)? };
     supervisor.spawn("health of pools", OnExit::Fatal, watching.run(supervisor.shutdown().clone()));
     Ok(())
@@ -222,8 +224,10 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
 
 fn send_backups(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, backup_targets, clock, supervisor, registry, .. } = services;
-    let (cluster, pools, backup_targets, clock) =
-        (cluster.clone(), pools.clone(), backup_targets.clone(), clock.clone());
+    let cluster = cluster.clone();
+    let pools = pools.clone();
+    let backup_targets = backup_targets.clone();
+    let clock = clock.clone();
     let sender = Sender {
         cluster,
         pools,
@@ -260,7 +264,8 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     };
     supervisor.spawn("host warnings", OnExit::Fatal, warnings.run(shutdown.clone()));
     if let Some(overlay) = overlay {
-        let (cluster, shutdown) = (cluster.clone(), shutdown.clone());
+        let cluster = cluster.clone();
+        let shutdown = shutdown.clone();
         supervisor.spawn("chassis", OnExit::Fatal, async move {
             tokio::join!(overlay.run(shutdown.clone()), overlay.watch_health(&*cluster, shutdown));
         });
@@ -282,7 +287,9 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
 /// Starts the controllers, which act only while this member leads.
 fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let Services { cluster, heartbeats, clock, supervisor, tasks, telemetry, .. } = services;
-    let (cluster, heartbeats, clock) = (|| cluster.clone(), || heartbeats.clone(), || clock.clone());
+    let cluster = || cluster.clone();
+    let heartbeats = || heartbeats.clone();
+    let clock = || clock.clone();
     let (findings, found) = watch::channel(network::Findings::new());
     let start = Start { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks } = metrics;

@@ -22,7 +22,8 @@ const CONFIRMATION: Duration = Duration::from_secs(3);
 /// Returns the service for `router`, which trusts the same load balancers as the `public` listener.
 pub(super) fn service(
     router: Router,
-    (tls, cluster): (TlsSlot, Arc<dyn Cluster>),
+    tls: TlsSlot,
+    cluster: Arc<dyn Cluster>,
     public: &Reception,
     limits: Limits,
 ) -> Service {

@@ -22,7 +22,8 @@ const FAILED: [&str; 2] = [" failed (", " did not end within "];
 pub fn plain(text: &str, own: &[String]) -> String {
     let text = without_commands(text);
     let mut out = String::with_capacity(text.len());
-    let (mut rest, mut before) = (text.as_str(), ' ');
+    let mut rest = text.as_str();
+    let mut before = ' ';
     while let Some(next) = rest.chars().next() {
         let (shown, length) = match path(rest, before) {
             Some(path) if is_known(path, own) => (path, path.len()),

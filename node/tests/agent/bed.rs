@@ -119,9 +119,12 @@ impl Node {
         for command in [pool("default"), pool("other"), testing::set_default_profile(testing::root_disk("default"))] {
             cluster.apply(&command).unwrap();
         }
-        let (dir, shutdown) = (tempfile::tempdir().unwrap(), Shutdown::new());
-        let (host, vms) = (FakeHost::new(), FakeHost::new());
-        let (fetch, incoming_volumes) = (Arc::default(), Arc::new(IncomingVolumes::new(cluster.clone())));
+        let dir = tempfile::tempdir().unwrap();
+        let shutdown = Shutdown::new();
+        let host = FakeHost::new();
+        let vms = FakeHost::new();
+        let fetch = Arc::default();
+        let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
         let (stays, steps, sender) = Default::default();
         Node {
             cluster,
@@ -151,7 +154,8 @@ impl Node {
             engine: None,
         }));
         let vms = FakeDriver::of_engine(self.vms.clone(), Engine::Qemu);
-        let (stays, steps) = (self.stays.clone(), self.steps.clone());
+        let stays = self.stays.clone();
+        let steps = self.steps.clone();
         let vms: Arc<dyn InstanceDriver> = Arc::new(Vms { driver: vms, stays, steps });
         let drivers = basalt_driver::Drivers::new([driver, vms]);
         let volume_sender = Arc::new(VolumeSender {
@@ -261,7 +265,8 @@ impl Node {
     pub(crate) fn snapshot(&self, id: InstanceId, name: &str) -> SnapshotId {
         let snapshot = SnapshotId(uuid::Uuid::now_v7());
         let name = SnapshotName::new(name).unwrap();
-        let (at, expires_at) = (Timestamp(1), Timestamp::NEVER);
+        let at = Timestamp(1);
+        let expires_at = Timestamp::NEVER;
         self.ask(SnapshotCommand::Create { instance: id, id: snapshot, name, at, expires_at });
         snapshot
     }
@@ -299,7 +304,8 @@ impl Node {
 impl Node {
     /// Opens the pool `default` like the agent, which must be down.
     pub(crate) async fn store(&self) -> Store {
-        let (runner, member) = (Arc::new(HostRunner), MemberName::new("node1").unwrap());
+        let runner = Arc::new(HostRunner);
+        let member = MemberName::new("node1").unwrap();
         let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member, engine: None };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()
     }

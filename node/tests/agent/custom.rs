@@ -170,7 +170,8 @@ async fn what_was_deleted_meanwhile_goes_and_what_nobody_knows_stays() {
 async fn a_volume_can_be_deleted_while_its_pool_is_lost() {
     let mut node = Node::begin().await;
     let id = node.made(testing::volume("other", "data"), Vec::new()).await;
-    let (pool, aside) = (node.dir.path().join("storage-pools/other"), node.dir.path().join("aside"));
+    let pool = node.dir.path().join("storage-pools/other");
+    let aside = node.dir.path().join("aside");
     node.kill_agent().await;
     std::fs::rename(&pool, &aside).unwrap();
     node.start_agent();
@@ -337,7 +338,8 @@ async fn a_vm_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown() {
     assert_eq!(node.cluster.view().instances.get(&guest).unwrap().phase(), Some(Phase::Running));
 
     let before = calls(Op::Prepare);
-    let (description, config) = (String::new(), testing::map(&[("size", "2MiB")]));
+    let description = String::new();
+    let config = testing::map(&[("size", "2MiB")]);
     node.manage(VolumeCommand::Update { id, expect: None, description, config });
     soon(|| calls(Op::Prepare) > before).await;
     assert_eq!(source.metadata().unwrap().len(), 2 << 20, "the disk has grown before");
@@ -364,7 +366,9 @@ async fn a_vm_that_was_left_paused_resumes() {
 
 /// Requests a snapshot of an instance with its one volume. Returns the snapshot of each.
 fn request_group(node: &Node, instance: InstanceId) -> [(VolumeId, SnapshotId); 2] {
-    let (id, at, expires_at) = (SnapshotId(Uuid::now_v7()), Timestamp(1), Timestamp::NEVER);
+    let id = SnapshotId(Uuid::now_v7());
+    let at = Timestamp(1);
+    let expires_at = Timestamp::NEVER;
     let name = SnapshotName::new(id.to_string()).unwrap();
     node.ask(basalt_model::command::SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at });
     [(instance.into(), id), node.cluster.view().group_volumes(instance, id)[0].key()]

@@ -188,7 +188,9 @@ async fn guests_that_never_stop_hold_up_nobody() {
         node.settled(*id).await;
         node.host.ignore_stop(*id, true).unwrap();
         let stop = StopMode { force: false, timeout_secs: None };
-        let (id, intent, at) = (*id, Intent::Stopped, Timestamp(2));
+        let id = *id;
+        let intent = Intent::Stopped;
+        let at = Timestamp(2);
         node.propose(InstanceCommand::SetRun { id, intent, restart: false, stop, at });
     }
     let other = node.create("other");

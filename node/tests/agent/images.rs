@@ -16,10 +16,13 @@ pub(crate) const OTHER: NodeId = NodeId(2);
 
 impl Node {
     pub(crate) fn join(&self) {
-        let (token, secret_hash) = (TokenId(uuid::Uuid::new_v4()), testing::fingerprint("c"));
+        let token = TokenId(uuid::Uuid::new_v4());
+        let secret_hash = testing::fingerprint("c");
         let member = Box::new(testing::member(OTHER, "node2"));
-        let (id, grant) = (token, Grant::Join(member.name.clone()));
-        let (created_at, expires_at) = (Timestamp(1), Timestamp::NEVER);
+        let id = token;
+        let grant = Grant::Join(member.name.clone());
+        let created_at = Timestamp(1);
+        let expires_at = Timestamp::NEVER;
         let issued = Token { id, secret_hash: secret_hash.clone(), grant, created_at, expires_at };
         self.cluster.apply(&Command::Identity(IdentityCommand::AddToken(issued))).unwrap();
         let join = MemberCommand::Join { token, secret_hash, member, at: Timestamp(2) };
@@ -39,7 +42,8 @@ async fn an_image_that_does_not_come_holds_up_nobody_else() {
     node.run(id, Intent::Running);
     node.settled(id).await;
     node.join();
-    let (slow, unused) = (image("a"), image("b"));
+    let slow = image("a");
+    let unused = image("b");
     for image in [&slow, &unused] {
         node.cluster.apply(&Command::Image(ImageCommand::Add(Box::new(image.clone())))).unwrap();
     }
@@ -65,8 +69,8 @@ async fn an_image_that_does_not_come_holds_up_nobody_else() {
 #[tokio::test]
 async fn a_tenant_keeps_no_unpacked_image_without_an_instance() {
     let node = Node::without_agent();
-    let (name, config) =
-        (ProjectName::default_project(), testing::map(&[("restricted", "true"), ("limits.images", "1GiB")]));
+    let name = ProjectName::default_project();
+    let config = testing::map(&[("restricted", "true"), ("limits.images", "1GiB")]);
     let free = Project { config: testing::map(&[("features.images", "true")]), ..testing::project("free") };
     let [used, other, unused] = ["a", "b", "c"].map(testing::image);
     let other = Image { project: free.name.clone(), ..other };

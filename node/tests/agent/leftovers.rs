@@ -54,7 +54,8 @@ async fn a_disk_is_remembered_while_its_pool_cannot_be_read() {
     let id = node.create("c1");
     node.settled(id).await;
     // The file system of the pool is not mounted any more.
-    let (pool, away) = (node.dir.path().join("storage-pools/default"), node.dir.path().join("away"));
+    let pool = node.dir.path().join("storage-pools/default");
+    let away = node.dir.path().join("away");
     std::fs::rename(&pool, &away).unwrap();
     // The instance's task ends once it has looked for the disk and sent any required reports to the cluster.
     let has_task = || node.shutdown.gate().names().contains(&"instance");

@@ -100,7 +100,9 @@ async fn a_vm_whose_memory_cannot_be_saved_runs_on() {
 #[tokio::test]
 async fn no_more_memory_is_saved_than_the_quota_has_counted() {
     let mut node = Node::begin().await;
-    let (id, name, config) = (vm(&node).await, ProjectName::default_project(), map(&[("limits.disk", "1GiB")]));
+    let id = vm(&node).await;
+    let name = ProjectName::default_project();
+    let config = map(&[("limits.disk", "1GiB")]);
     let limit = ProjectCommand::Update { name, expect: None, description: String::new(), config };
     node.cluster.apply(&Command::Project(limit)).unwrap();
     let size_state = |node: &Node, size: &str| {
@@ -123,8 +125,10 @@ async fn no_more_memory_is_saved_than_the_quota_has_counted() {
 async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
     let node = Node::begin().await;
     let id = vm(&node).await;
-    let (snapshot, name) = (SnapshotId(uuid::Uuid::now_v7()), SnapshotName::new("s0").unwrap());
-    let (at, expires_at) = (Timestamp(1), Timestamp::NEVER);
+    let snapshot = SnapshotId(uuid::Uuid::now_v7());
+    let name = SnapshotName::new("s0").unwrap();
+    let at = Timestamp(1);
+    let expires_at = Timestamp::NEVER;
     node.ask(SnapshotCommand::CreateWithMemory { instance: id, id: snapshot, name, at, expires_at });
     assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
     let calls = |op| node.vms.calls(id, op).unwrap();

@@ -29,7 +29,9 @@ impl Node {
         self.manage(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() });
         let id = self.user(OTHER);
         let found = self.cluster.view().instances.get(&id).unwrap().clone();
-        let (generation, request, at) = (found.generation, found.run.request, Timestamp(1));
+        let generation = found.generation;
+        let request = found.run.request;
+        let at = Timestamp(1);
         let report =
             Report { epoch: Epoch(1), generation, phase: Phase::Stopped, made: true, request, reason: None, at };
         self.propose(InstanceCommand::Report { id, report });

@@ -48,7 +48,8 @@ impl Node {
         assert_eq!(self.settled(id).await, (Phase::Running, None));
         let found = self.cluster.view().instances.get(&id).unwrap().clone();
         let plan = MovePlan { target: found.target, project: found.project, name: found.name, spec: found.spec };
-        let (to, plan) = (Some(OTHER), Box::new(plan));
+        let to = Some(OTHER);
+        let plan = Box::new(plan);
         self.propose(InstanceCommand::MoveRunning { id, to, plan, expect: None, budget_ms, may_restart: false });
     }
 

@@ -138,7 +138,8 @@ async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
 async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
     let mut node = Node::without_agent();
     let killed = node.start_agent().for_migration();
-    let (id, (vm, _)) = (node.create("c1"), vm_with_disk(&node).await);
+    let id = node.create("c1");
+    let (vm, _) = vm_with_disk(&node).await;
     start(&node, id).await;
     node.kill_agent().await;
     let view = node.cluster.view();

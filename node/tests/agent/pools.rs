@@ -44,7 +44,8 @@ async fn a_pool_that_moved_leaves_nothing_at_its_old_place() {
         let source = place(directory).to_str().unwrap().to_owned();
         Pool { config: [("source".to_owned(), source)].into(), ..testing::pool("fast") }
     };
-    let (old, new) = (at("old"), at("new"));
+    let old = at("old");
+    let new = at("new");
     node.define(&old);
     node.status(&old.name).await;
     assert!(place("old/pool.json").exists());

@@ -66,13 +66,16 @@ struct Pair {
 impl Pair {
     /// Returns once there is a copy, whose next round is due in an hour. A VM has a snapshot.
     async fn begin(kind: Kind) -> Pair {
-        let (mut instance, first) = (testing::instance("c1"), Uuid::new_v4().to_string());
-        let (id, root) = (instance.id, [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "8MiB")]);
+        let mut instance = testing::instance("c1");
+        let first = Uuid::new_v4().to_string();
+        let id = instance.id;
+        let root = [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "8MiB")];
         instance.spec.kind = kind;
         instance.spec.devices.insert("root".into(), testing::map(&root));
         instance.spec.config =
             testing::map(&[("replication.interval", "1h"), ("volatile.uuid", &first), (GENERATION, &first)]);
-        let (mut owner, mut keeper) = (Node::begin().await, Node::without_agent());
+        let mut owner = Node::begin().await;
+        let mut keeper = Node::without_agent();
         keeper.join();
         for (node, place) in [(&owner, ME), (&keeper, OTHER)] {
             node.propose(InstanceCommand::Create(Box::new(instance.clone())));
@@ -82,8 +85,8 @@ impl Pair {
         let store = owner.sender().pools.get(&testing::pool("default").name).unwrap();
         owner.kill_agent().await;
         let exporter = Arc::new(Exporter { store, is_lost: AtomicBool::new(false) });
-        let (notes, supervisor) =
-            (Scratch::new(owner.dir.path().join("notes")), Supervisor::new(owner.shutdown.clone()));
+        let notes = Scratch::new(owner.dir.path().join("notes"));
+        let supervisor = Supervisor::new(owner.shutdown.clone());
         keeper.exported = Some(Sessions::new(exporter.clone(), notes, supervisor));
         let pair = Pair { keeper, owner, exporter, id };
         pair.report();
@@ -108,7 +111,9 @@ impl Pair {
     /// Settles the last request.
     fn report(&self) {
         let Instance { id, generation, run, .. } = self.instance();
-        let (epoch, phase, at) = (self.epoch(), Phase::Stopped, Timestamp(1));
+        let epoch = self.epoch();
+        let phase = Phase::Stopped;
+        let at = Timestamp(1);
         let report = Report { epoch, generation, phase, made: true, request: run.request, reason: None, at };
         self.keeper.propose(InstanceCommand::Report { id, report });
     }
@@ -124,9 +129,12 @@ impl Pair {
     }
 
     async fn snapshot(&self, name: &str) -> SnapshotId {
-        let (instance, id, name) = (self.id, SnapshotId(Uuid::now_v7()), SnapshotName::new(name).unwrap());
+        let instance = self.id;
+        let id = SnapshotId(Uuid::now_v7());
+        let name = SnapshotName::new(name).unwrap();
         self.exporter.store.snapshots.take(instance.into(), id).await.unwrap();
-        let (at, expires_at) = (Clock::default().now(), Timestamp::NEVER);
+        let at = Clock::default().now();
+        let expires_at = Timestamp::NEVER;
         self.keeper.ask(SnapshotCommand::Create { instance, id, name, at, expires_at });
         self.keeper.ask(SnapshotCommand::Taken { instance, id, epoch: self.epoch(), size: 0 });
         id
@@ -135,15 +143,19 @@ impl Pair {
     /// Does everything that the API and the owner do to replace the disk, except for the last report.
     async fn replace(&self, way: Method) {
         let Instance { id, spec, run, .. } = self.instance();
-        let (mut spec, next): (Box<Spec>, _) = (Box::new(spec), Uuid::new_v4().to_string());
+        let mut spec: Box<Spec> = Box::new(spec);
+        let next = Uuid::new_v4().to_string();
         spec.config.insert(GENERATION.into(), next.clone());
         match way {
             Method::Rebuild => {
-                let (at, expect) = (Timestamp(1), None);
+                let at = Timestamp(1);
+                let expect = None;
                 self.keeper.propose(InstanceCommand::Rebuild { id, spec, snapshots_too: false, at, expect });
             }
             Method::Refresh => {
-                let (request, snapshots, obsolete) = (run.request + 1, Vec::new(), Vec::new());
+                let request = run.request + 1;
+                let snapshots = Vec::new();
+                let obsolete = Vec::new();
                 self.keeper.propose(InstanceCommand::Receive { id, request, snapshots, obsolete });
                 let set = [(GENERATION.into(), Some(next))].into();
                 self.keeper.propose(InstanceCommand::SetVolatile { id, epoch: self.epoch(), set });
@@ -157,14 +169,16 @@ impl Pair {
 
     /// Whether a copy is reported to the leader and to users.
     async fn has_copy(&self) -> bool {
-        let (cluster, pools) = (self.keeper.cluster.clone(), self.keeper.sender().pools.clone());
+        let cluster = self.keeper.cluster.clone();
+        let pools = self.keeper.sender().pools.clone();
         let peers = Arc::new(PeerClient::new(cluster.clone(), Supervisor::new(self.keeper.shutdown.clone())));
         PeerStandbys { cluster, pools, peers, clock: Clock::default() }.ages().await.contains_key(&self.id)
     }
 
     /// Makes the node take over, as a leader would just after the copy was reported. Returns why it does not.
     async fn take_over(&self) -> Result<(), String> {
-        let (id, epoch) = (self.id, self.epoch());
+        let id = self.id;
+        let epoch = self.epoch();
         let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: Round::default() };
         for command in [FailoverCommand::Guard { id, epoch, on: true }, take_over] {
             self.keeper.cluster.apply(&Command::Failover(command)).unwrap();

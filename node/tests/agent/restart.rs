@@ -53,7 +53,10 @@ async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
     let id = instance.id;
     node.propose(InstanceCommand::Create(Box::new(instance)));
     node.propose(InstanceCommand::Place { id, node: OTHER, epoch: Epoch(1) });
-    let (phase, made, request, at) = (Phase::Stopped, true, 0, Timestamp(1));
+    let phase = Phase::Stopped;
+    let made = true;
+    let request = 0;
+    let at = Timestamp(1);
     let report = Report { epoch: Epoch(1), generation: Generation(1), phase, made, request, reason: None, at };
     node.propose(InstanceCommand::Report { id, report });
     let copy = NewVolume::root(id, epoch, Content::Files, None);
@@ -236,7 +239,8 @@ async fn a_boot_starts_what_was_paused_once_the_cluster_answers() {
 #[tokio::test]
 async fn after_a_boot_a_start_is_tried_again_until_it_succeeds_or_is_given_up() {
     let mut node = Node::begin().await;
-    let (late, lost) = (node.create("late"), node.create("lost"));
+    let late = node.create("late");
+    let lost = node.create("lost");
     for id in [late, lost] {
         node.run(id, Intent::Running);
         node.settled(id).await;

@@ -53,7 +53,8 @@ impl Node {
 
 /// An operation's websockets, at the address of a server that has nothing else.
 async fn operation() -> (Transport, String, Task<()>) {
-    let ((control_to, control), (files_to, files)) = (oneshot::channel(), oneshot::channel());
+    let (control_to, control) = oneshot::channel();
+    let (files_to, files) = oneshot::channel();
     let waiting = BTreeMap::from([("control".to_owned(), control_to), ("fs".to_owned(), files_to)]);
     let waiting = Arc::new(Mutex::new(waiting));
     let attach = move |extract::Path(name): extract::Path<String>, upgrade: WebSocketUpgrade| {
@@ -69,12 +70,14 @@ async fn operation() -> (Transport, String, Task<()>) {
 
 /// Joins a source and a target. Without `ours`, neither learns that the other one is Basalt.
 async fn joined(ours: bool) -> (Transport, Transport, Vec<Task<()>>) {
-    let ((source, from, first), (target, to, second)) = (operation().await, operation().await);
+    let (source, from, first) = operation().await;
+    let (target, to, second) = operation().await;
     let mut tasks = vec![first, second];
     for name in ["control", "fs"] {
         let (near, _) = connect_async(format!("{from}/{name}")).await.unwrap();
         let (far, _) = connect_async(format!("{to}/{name}")).await.unwrap();
-        let ((to_near, from_near), (to_far, from_far)) = (near.split(), far.split());
+        let (to_near, from_near) = near.split();
+        let (to_far, from_far) = far.split();
         let hides = !ours && name == "control";
         let from_near = from_near.map_ok(move |message| if hides { without_ours(message) } else { message });
         tasks.push(basalt_runtime::spawn("test relay", async { drop(from_near.forward(to_far).await) }));
@@ -118,7 +121,8 @@ async fn copy(
         runs: false,
     };
     let (source, target, _tasks) = joined(ours).await;
-    let (sender, receiver) = (near.migrations(), far.migrations());
+    let sender = near.migrations();
+    let receiver = far.migrations();
     let is_done = |volume: &&CustomVolume| volume.stage == Stage::Ready && volume.job.work.is_none();
     let receiving = async {
         let mut incoming = receiver.open(target, payload_kind).await.unwrap();
@@ -157,7 +161,8 @@ fn missing() -> Option<String> {
 #[tokio::test]
 async fn files_that_the_agent_was_started_with_do_not_matter() {
     basalt_facility::require!(missing());
-    let (scratch, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let scratch = tempfile::tempdir().unwrap();
+    let volume = tempfile::tempdir().unwrap();
     let job = serde_json::json!({ "parts": [["", volume.path()]], "sends": true, "arguments": ["--version"] });
     let agent = Invocation::new("sh")
         .args([
@@ -174,7 +179,8 @@ async fn files_that_the_agent_was_started_with_do_not_matter() {
 async fn files_are_transferred_with_their_snapshots_and_refreshes() {
     basalt_facility::require!(missing());
     for ours in [true, false] {
-        let (near, far) = (Node::begin().await, Node::begin().await);
+        let near = Node::begin().await;
+        let far = Node::begin().await;
         let volume = testing::volume("default", "data");
         let id = near.made(volume.clone(), Vec::new()).await;
         let root = near.files("default", id);
@@ -189,7 +195,8 @@ async fn files_are_transferred_with_their_snapshots_and_refreshes() {
 
         let copied = CustomVolume { origin: Origin::External, ..testing::volume("default", "copy") };
         let arriving = record(copied.id, snapshot::Stage::Receiving);
-        let (to, snapshots) = (copied.id, vec![arriving.clone()]);
+        let to = copied.id;
+        let snapshots = vec![arriving.clone()];
         let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: snapshots.clone() };
         copy((&near, &far), ours, (&volume, &[&taken]), (to, snapshots, false), create).await;
         let there = far.files("default", to);
@@ -211,7 +218,8 @@ async fn files_are_transferred_with_their_snapshots_and_refreshes() {
 async fn disks_are_transferred_byte_by_byte() {
     basalt_facility::require!(missing());
     for ours in [true, false] {
-        let (near, far) = (Node::begin().await, Node::begin().await);
+        let near = Node::begin().await;
+        let far = Node::begin().await;
         let config = testing::map(&[("size", "3MiB")]);
         let disk =
             |name| CustomVolume { content: Content::Block, config: config.clone(), ..testing::volume("default", name) };
@@ -232,7 +240,8 @@ async fn disks_are_transferred_byte_by_byte() {
 
 #[tokio::test]
 async fn an_aborted_copy_releases_its_source() {
-    let (near, far) = (Node::begin().await, Node::begin().await);
+    let near = Node::begin().await;
+    let far = Node::begin().await;
     let volume = testing::volume("default", "data");
     let id = near.made(volume.clone(), Vec::new()).await;
     // Larger than the session's window, so that the source cannot finish without the target.

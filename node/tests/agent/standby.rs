@@ -47,7 +47,8 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     assert_eq!(node.stage(id, old).await, Some(Stage::Ready));
     node.propose(InstanceCommand::SetStandbys { id, nodes: [OTHER].into() });
 
-    let (dir, pools) = (tempfile::tempdir().unwrap(), node.sender().pools.clone());
+    let dir = tempfile::tempdir().unwrap();
+    let pools = node.sender().pools.clone();
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Dir, dir.path().join("pool"))));
     let scratch = Scratch::new(dir.path().join("notes"));
     let to = NewVolume::custom(VolumeId::standby(id, OTHER), Epoch(1), Content::Files, None);
@@ -56,8 +57,8 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     let options = FetchOptions { source: id.into(), epoch: Epoch(1), target_epoch: None, selection, rate: Some(1000) };
     let target =
         Target { store: &store, place: "pool", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
-    let (link, progress) =
-        (Counted { here: Here(node.sender().sessions()), opened: AtomicUsize::new(0) }, Progress::new());
+    let link = Counted { here: Here(node.sender().sessions()), opened: AtomicUsize::new(0) };
+    let progress = Progress::new();
     let changes = async {
         soon(|| pools.lock(id).try_write().is_none()).await;
         let new = node.snapshot(id, "new");

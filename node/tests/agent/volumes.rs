@@ -67,7 +67,8 @@ async fn a_copy_is_refreshed_whole_or_stays_as_it_was() {
     let refresh = |source| {
         let mut spec = node.cluster.view().instances.get(&copy).unwrap().spec.clone();
         spec.origin = Origin::Copy(Box::new(CopyOf { source, point: None, snapshots: Vec::new() }));
-        let (spec, at) = (Box::new(spec), Timestamp(2));
+        let spec = Box::new(spec);
+        let at = Timestamp(2);
         node.propose(InstanceCommand::Rebuild { id: copy, spec, snapshots_too: true, at, expect: None });
     };
     let diary = || std::fs::read_to_string(node.root(copy).join("diary")).unwrap();
@@ -202,7 +203,8 @@ async fn an_estimate_delays_neither_snapshots_nor_writers() {
     let id = node.create("c1");
     node.settled(id).await;
     std::fs::write(node.root(id).join("diary"), [1; 5000]).unwrap();
-    let (sender, pool) = (node.sender(), PoolName::new("other").unwrap());
+    let sender = node.sender();
+    let pool = PoolName::new("other").unwrap();
     let lock = || sender.pools.lock(id);
     // The scan runs on another thread, and can end before the first poll does.
     let mut estimate = loop {

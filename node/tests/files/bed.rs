@@ -270,7 +270,8 @@ struct Guest(Arc<dyn InstanceDriver>, InstanceId);
 impl Drop for Guest {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let (driver, id) = (self.0.clone(), self.1);
+            let driver = self.0.clone();
+            let id = self.1;
             let ended = std::thread::spawn(move || {
                 tokio::runtime::Runtime::new().unwrap().block_on(driver.destroy(id)).unwrap();
             });

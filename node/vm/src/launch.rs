@@ -108,7 +108,8 @@ mod tests {
     /// Runs `script` under the shell that keeps its status, and returns the failure that is reported.
     async fn end_of(script: &str) -> Option<String> {
         let directory = tempfile::tempdir().unwrap();
-        let (status, log) = (directory.path().join("status"), directory.path().join("log"));
+        let status = directory.path().join("status");
+        let log = directory.path().join("log");
         let script = format!("exec 2>{}; {script}", log.display());
         let command = with_status_file(&status, vec!["/bin/sh".into(), "-c".into(), script]);
         HostRunner.run(Invocation::new(&command[0]).args(&command[1..])).await.unwrap();

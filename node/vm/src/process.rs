@@ -35,7 +35,7 @@ fn names(process: Process, path: &Path) -> bool {
 }
 
 /// The record of a start in this `boot` of the host, which has just succeeded.
-pub fn started(directory: &Directory, (start, boot): (u64, &str), process: Process) -> Started {
+pub fn started(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
     let monitor = process.parent().filter(|parent| names(*parent, &directory.file("pid")));

@@ -34,7 +34,8 @@ fn failed(id: InstanceId, error: BoxError) -> Error {
 }
 
 fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
-    let (vm, user) = (guest.vm()?, user(guest.id));
+    let vm = guest.vm()?;
+    let user = user(guest.id);
     let directory = vm.state.join("config");
     let Ok(program) = program() else {
         std::fs::create_dir_all(directory)?;
@@ -45,13 +46,15 @@ fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     let metadata = rendered.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
     let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| vm.names_interfaces).map(named).collect();
-    let (interfaces, has_api) = (&interfaces, guest.has_api);
+    let interfaces = &interfaces;
+    let has_api = guest.has_api;
     let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
     Ok(share.write(&directory)?)
 }
 
 fn named(nic: &Nic) -> NamedInterface {
-    let (device_name, nic_name) = (nic.device.clone(), nic.name.clone());
+    let device_name = nic.device.clone();
+    let nic_name = nic.name.clone();
     NamedInterface { device_name, nic_name, mac_address: nic.mac.to_string(), mtu: nic.mtu.unwrap_or(0) }
 }
 

@@ -25,7 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> Result<()> {
     let listener = Arc::new(listener);
     for _ in 0..THREADS {
-        let (machine, listener) = (Arc::clone(machine), Arc::clone(&listener));
+        let machine = Arc::clone(machine);
+        let listener = Arc::clone(&listener);
         // A client that has left needs no answer.
         let serve = move || listener.incoming().flatten().for_each(|client| drop(serve(&machine, client)));
         jail::spawn("control".to_owned(), Role::Control, serve)?;
@@ -50,9 +51,11 @@ fn serve(machine: &Machine, mut client: UnixStream) -> Result<()> {
 
 /// Reads a request, and the descriptor that comes with it.
 fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
-    let (mut line, mut file) = (Vec::new(), None);
+    let mut line = Vec::new();
+    let mut file = None;
     while !line.ends_with(b"\n") {
-        let (mut bytes, mut space) = ([0; 1024], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut bytes = [0; 1024];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut beside = RecvAncillaryBuffer::new(&mut space);
         let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut beside, RecvFlags::CMSG_CLOEXEC)?.bytes;
         ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a complete line");

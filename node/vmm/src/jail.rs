@@ -27,7 +27,8 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     unshare(own).context("make namespaces")?;
     change_root(config).context("change the root directory")?;
     sys::drop_bounding_set().context("drop capabilities")?;
-    let (user, group) = (Uid::from_raw(config.user), Gid::from_raw(config.user));
+    let user = Uid::from_raw(config.user);
+    let group = Gid::from_raw(config.user);
     // With its last ID of root, a process loses all capabilities.
     let changed =
         setgroups(&[]).and_then(|()| setresgid(group, group, group)).and_then(|()| setresuid(user, user, user));

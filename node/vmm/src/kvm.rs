@@ -38,7 +38,8 @@ impl Interrupts for VmFd {
     }
 
     fn message(&self, address: u64, data: u32) {
-        let (address_lo, address_hi) = (address as u32, (address >> 32) as u32);
+        let address_lo = address as u32;
+        let address_hi = (address >> 32) as u32;
         // It fails if the guest has named no processor.
         let _ = self.signal_msi(kvm_msi { address_lo, address_hi, data, ..kvm_msi::default() });
     }
@@ -108,7 +109,8 @@ impl Vm {
         if let Some(why) = model.describe().missing(&self.model.describe()) {
             anyhow::bail!("this host cannot run the guest: {why}");
         }
-        let (wanted, here) = (u64::from(model.tsc_khz), u64::from(self.model.tsc_khz));
+        let wanted = u64::from(model.tsc_khz);
+        let here = u64::from(self.model.tsc_khz);
         for (id, vcpu) in (0..).zip(self.vcpus.each()) {
             vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::of_vcpu(&model.cpuid, id))?).context("set CPUID")?;
             if wanted != 0 && wanted.abs_diff(here) * 1_000_000 > here * TSC_TOLERANCE {

@@ -72,7 +72,8 @@ impl Machine {
         std::fs::create_dir_all(&sockets)?;
         std::fs::set_permissions(&sockets, Permissions::from_mode(0o700))?;
         chown(&sockets, Some(config.user), Some(config.user))?;
-        let (balloon, agent) = (Arc::<BalloonSize>::default(), Arc::<AgentPorts>::default());
+        let balloon = Arc::<BalloonSize>::default();
+        let agent = Arc::<AgentPorts>::default();
 
         // Saved VMs depend on this order.
         let mut devices: Vec<Box<dyn Device>> = vec![

@@ -60,7 +60,8 @@ impl Pages {
 /// were.
 fn copy_out(memory: &Memory, pages: Option<&Pages>, mut take: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<u64> {
     const SIZE: usize = PAGE as usize;
-    let (mut chunk, mut total) = (vec![0; CHUNK], 0);
+    let mut chunk = vec![0; CHUNK];
+    let mut total = 0;
     for (index, offset) in (0..size(memory)).step_by(CHUNK).enumerate() {
         let mut wanted = pages.map_or(u64::MAX, |pages| pages.0.get(index).copied().unwrap_or(0));
         if wanted == 0 {

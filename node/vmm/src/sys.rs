@@ -143,13 +143,14 @@ fn host_address(memory: &Memory, address: u64, length: usize) -> io::Result<*mut
 /// Replaces whole pages of the guest's memory by a private mapping of a file, which is read as they are used.
 pub(crate) fn map_file(
     memory: &Memory,
-    (address, length): (u64, usize),
+    address: u64,
+    length: usize,
     file: BorrowedFd<'_>,
     offset: u64,
 ) -> io::Result<()> {
     let at = host_address(memory, address, length)?;
-    let (access, flags) =
-        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE);
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
     // SAFETY: the range belongs to the guest, so nothing refers to its content, and it stays readable and writable.
     let mapped = unsafe { libc::mmap(at, length, access, flags, file.as_raw_fd(), offset.cast_signed()) };
     if mapped == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }

@@ -77,7 +77,8 @@ fn entries(column: Column, actual: &BTreeMap<Atom, Atom>, wanted: &BTreeMap<Atom
 pub(super) fn references<'a>(
     row: &'a Row,
     column: Column,
-    (table, ref_type): (Table, RefType),
+    table: Table,
+    ref_type: RefType,
     held: ActualRow<'_>,
     names: &Names<'a>,
 ) -> References<'a> {

@@ -10,7 +10,8 @@ pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     let mut parents: BTreeMap<&str, &str> = BTreeMap::new();
     for step in &steps {
         for other in &step.with {
-            let (a, b) = (root(&parents, step.unit), root(&parents, other));
+            let a = root(&parents, step.unit);
+            let b = root(&parents, other);
             if a != b {
                 // The lesser name is the representative, so that the plan does not depend on the order of steps.
                 parents.insert(a.max(b), a.min(b));

@@ -99,7 +99,8 @@ fn label(port: &port::Port<'_>) -> String {
 /// Reports missing addresses of the router on its uplink, except those that the leader is about to allocate.
 fn router(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
     let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { return Vec::new() };
-    let (router, name) = (&network.router, &uplink.name);
+    let router = &network.router;
+    let name = &uplink.name;
     let mut pending = (false, false);
     for command in address::wanted(state) {
         if let NetworkCommand::AllocateUplink { network: of, ipv4, ipv6 } = command

@@ -109,7 +109,8 @@ mod tests {
             let named = all.into_iter().enumerate().map(|(n, host)| (format!("node{}", n + 1), host)).collect();
             hosts(&wanted, &named).into_iter().map(|f| (f.host, f.what)).collect::<Vec<_>>()
         };
-        let (first, second) = (host(1, &[("p1", plugged.clone())]), host(2, &[("p2", plugged.clone())]));
+        let first = host(1, &[("p1", plugged.clone())]);
+        let second = host(2, &[("p2", plugged.clone())]);
         assert_eq!(ask(vec![first.clone(), second.clone(), host(3, &[])]), []);
         assert_eq!(
             ask(vec![host(1, &[]), second.clone()]),

@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn missing_and_foreign_rows_are_reported() {
         let desired = desired();
-        let (port, foreign_port) = (Uuid::from_u128(2), Uuid::from_u128(3));
+        let port = Uuid::from_u128(2);
+        let foreign_port = Uuid::from_u128(3);
         let switch =
             |ports: Datum| tagged(Table::LogicalSwitch, "net7/ls-int", &[("name", "sw".into()), ("ports", ports)]);
         let row = tagged(Table::LogicalSwitchPort, "net7/port/1/eth0", &[("name", "p1".into())]);

@@ -93,7 +93,8 @@ impl Northbound for LiveNorthbound {
     }
 
     async fn changed(&self, version: Option<u64>) {
-        let (mut rows, mut status) = (self.monitor.generations(), self.session.status());
+        let mut rows = self.monitor.generations();
+        let mut status = self.session.status();
         loop {
             rows.borrow_and_update();
             status.borrow_and_update();

@@ -102,10 +102,13 @@ impl Driver<'_> {
         let period = self.shared.options.probe;
         let mut probe = interval_at(Instant::now() + period, period);
         probe.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut heard, mut probed, mut unflushed) = (true, false, false);
+        let mut heard = true;
+        let mut probed = false;
+        let mut unflushed = false;
         loop {
             let output = unflushed || !link.out.is_empty();
-            let (has_capacity, serving) = (link.has_capacity(), link.serving());
+            let has_capacity = link.has_capacity();
+            let serving = link.serving();
             // All arms are cancel-safe: an unfinished read, write or receive has not moved any data.
             tokio::select! {
                 biased;
@@ -158,7 +161,8 @@ impl Driver<'_> {
         }
         if let (true, None, Some(schema)) = (link.serving(), self.up, link.schema()) {
             self.up = Some(Instant::now());
-            let (remote, epoch) = (self.remote.clone(), self.epoch);
+            let remote = self.remote.clone();
+            let epoch = self.epoch;
             info!(database = self.shared.options.database, %remote, version = schema.version, "connected");
             self.shared.status.send_replace(Status::Up { remote, epoch, schema: Arc::clone(schema) });
         }

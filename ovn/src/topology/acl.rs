@@ -76,14 +76,15 @@ fn group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
     }
     for rule in &list.rules {
         let Some(about) = terms::matching(facts, net, rule.direction, &rule.terms) else { continue };
-        let (side, word) = (near(rule.direction), word(rule.direction));
+        let side = near(rule.direction);
+        let word = word(rule.direction);
         let id = format!("acl/{}/{word}/{}", list.number, rule.index);
         let text =
             if about.is_empty() { format!("{side} == @{name}") } else { format!("{side} == @{name} && {about}") };
         let log = rule.logged.then(|| format!("basalt_acl{}-{word}-{}", list.number, rule.index));
         let action = of_moving(moves, rule.direction, rule.action);
         let row = AclRow { direction: rule.direction, priority: priority(rule.action), text, action, log };
-        row.add(rows, (Table::PortGroup, &key), net.key(&id));
+        row.add(rows, Table::PortGroup, &key, net.key(&id));
     }
 }
 
@@ -132,7 +133,7 @@ struct AclRow {
 }
 
 impl AclRow {
-    fn add(self, rows: &mut Rows, (table, holder): (Table, &str), key: String) {
+    fn add(self, rows: &mut Rows, table: Table, holder: &str, key: String) {
         let action = match self.action {
             Action::Allow => "allow-related",
             Action::AllowStateless => "allow-stateless",
@@ -163,7 +164,7 @@ fn defaults(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
         let text = format!("{} == \"{}\"", near(direction), port.name);
         let action = of_moving(is_moving(port), direction, action);
         let row = AclRow { direction, priority: 100, text, action, log };
-        row.add(rows, (Table::PortGroup, &group), net.key(&format!("acl-default/{}/{word}", port.key)));
+        row.add(rows, Table::PortGroup, &group, net.key(&format!("acl-default/{}/{word}", port.key)));
     }
 }
 
@@ -204,6 +205,6 @@ fn baseline(rows: &mut Rows, net: &Network) {
     for (direction, what, text) in lines {
         let row = AclRow { direction, priority: 200, text, action: Action::Allow, log: None };
         let key = net.key(&format!("acl-baseline/{what}/{}", word(direction)));
-        row.add(rows, (Table::LogicalSwitch, &net.key("ls-int")), key);
+        row.add(rows, Table::LogicalSwitch, &net.key("ls-int"), key);
     }
 }

@@ -253,7 +253,8 @@ mod tests {
             *counts.entry(first(&format!("basalt-net{number}"))).or_insert(0) += 1;
         }
         assert!(counts.len() == 3 && counts.values().all(|n| (60..140).contains(n)), "{counts:?}");
-        let (two, three) = (of("g", &["b", "a"]), of("g", &["c", "b", "a"]));
+        let two = of("g", &["b", "a"]);
+        let three = of("g", &["c", "b", "a"]);
         assert!(two.iter().all(|kept| three.contains(kept)), "{two:?} {three:?}");
     }
 }

@@ -51,7 +51,8 @@ struct Balancer<'a> {
 
 impl Balancer<'_> {
     fn add(&self, rows: &mut Rows, vips: &BTreeMap<String, Vec<String>>) {
-        let (net, address) = (self.net, self.listener.address);
+        let net = self.net;
+        let address = self.listener.address;
         let key = net.key(&format!("lb/{address}/{}", self.word));
         let row = rows.add(Table::LoadBalancer, key.as_str());
         row.text("name", format!("{}-lb-{address}-{}", net.prefix(), self.word)).texts("protocol", self.protocol);

@@ -29,7 +29,8 @@ fn gateways(rows: &mut Rows, net: &Network, outside: &Outside) {
 
 fn switch(rows: &mut Rows, net: &Network, outside: &Outside) {
     let prefix = net.prefix();
-    let (router, provider) = (net.key("ls-ext-lsp-router"), net.key("ls-ext-lsp-provider"));
+    let router = net.key("ls-ext-lsp-router");
+    let provider = net.key("ls-ext-lsp-provider");
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-ext"));
     switch.text("name", format!("{prefix}-ls-ext")).put("external_ids", "basalt_network", net.name.to_string());
     switch.refer("ports", router.as_str()).refer("ports", provider.as_str());

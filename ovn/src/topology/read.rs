@@ -75,7 +75,8 @@ fn or_all(all: Vec<&Member>, fits: impl Fn(&Member) -> bool) -> Vec<&Member> {
 }
 
 fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -> Network {
-    let (gateway4, gateway6) = (network.subnet4(), network.subnet6());
+    let gateway4 = network.subnet4();
+    let gateway6 = network.subnet6();
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
     Network {
         number: network.number,
@@ -110,7 +111,8 @@ fn resolvers(uplink: &model::Network) -> Vec<IpAddr> {
 }
 
 fn outside(network: &model::Network, uplink: &model::Network, chassis: &[String]) -> Outside {
-    let (next4, next6) = (uplink.subnet4(), uplink.subnet6());
+    let next4 = uplink.subnet4();
+    let next6 = uplink.subnet6();
     let at4 = network.router.ipv4.zip(next4);
     let at6 = network.router.ipv6.zip(next6);
     let addresses4 = at4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
@@ -132,7 +134,8 @@ fn outside(network: &model::Network, uplink: &model::Network, chassis: &[String]
 
 fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
     let held = port.address.filter(|held| port.network.goes_by(&held.network));
-    let (ipv4, ipv6) = (held.and_then(|held| held.ipv4), held.and_then(|held| held.ipv6));
+    let ipv4 = held.and_then(|held| held.ipv4);
+    let ipv6 = held.and_then(|held| held.ipv6);
     let lacks =
         port.network.subnet4().is_some() && ipv4.is_none() || port.network.subnet6().is_some() && ipv6.is_none();
     if lacks {
@@ -146,7 +149,7 @@ fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         ipv4,
         ipv6,
         routes: port.logical.routes.iter().chain(&port.logical.external_routes).copied().collect(),
-        proxied: proxied(state, port, (ipv4, ipv6)),
+        proxied: proxied(state, port, ipv4, ipv6),
         chassis: chassis(state, port.instance),
         secured: port.filter.mac.unwrap_or(true),
         isolated: port.filter.isolated,
@@ -160,7 +163,8 @@ fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
 fn proxied(
     state: &ClusterState,
     port: &port::Port<'_>,
-    (ipv4, ipv6): (Option<Ipv4Addr>, Option<Ipv6Addr>),
+    ipv4: Option<Ipv4Addr>,
+    ipv6: Option<Ipv6Addr>,
 ) -> BTreeSet<IpAddr> {
     let network = port.network;
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));

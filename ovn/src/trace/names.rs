@@ -31,7 +31,8 @@ impl Names {
     pub fn new(facts: &Facts, rows: &Rows) -> Self {
         let mut datapaths = BTreeMap::new();
         for net in &facts.networks {
-            let (prefix, name) = (net.prefix(), &net.name);
+            let prefix = net.prefix();
+            let name = &net.name;
             datapaths.insert(format!("{prefix}-lr"), format!("router of {name}"));
             datapaths.insert(format!("{prefix}-ls-int"), format!("switch of {name}"));
             datapaths.insert(format!("{prefix}-ls-ext"), format!("outer switch of {name}"));

@@ -93,7 +93,8 @@ impl Reader<'_> {
 
     fn action(&mut self, line: &str) -> Option<End> {
         if let Some(rest) = line.strip_prefix("/* output to ") {
-            let (port, kind) = (quoted(rest, "").unwrap_or_default(), quoted(rest, "type ").unwrap_or_default());
+            let port = quoted(rest, "").unwrap_or_default();
+            let kind = quoted(rest, "type ").unwrap_or_default();
             return self.leave(port, kind);
         }
         if line.starts_with("reject {") || line.starts_with("reject{") {

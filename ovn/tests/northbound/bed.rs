@@ -46,7 +46,8 @@ impl Central {
     }
 
     fn database(&mut self, name: &str, schema: &str) {
-        let (db, socket) = (self.path(&format!("{name}.db")), self.path(&format!("{name}.sock")));
+        let db = self.path(&format!("{name}.db"));
+        let socket = self.path(&format!("{name}.sock"));
         tool("ovsdb-tool", &["create", &text(&db), schema]);
         self.spawn("ovsdb-server", name, &[&text(&db), &format!("--remote=punix:{}", text(&socket))]);
         wait(&socket);
@@ -63,7 +64,8 @@ impl Central {
     /// Starts a southbound database, and northd between the two.
     pub(crate) fn northd(&mut self) {
         self.database("sb", "/usr/share/ovn/ovn-sb.ovsschema");
-        let (nb, sb) = (self.socket("nb"), self.socket("sb"));
+        let nb = self.socket("nb");
+        let sb = self.socket("sb");
         self.spawn("ovn-northd", "northd", &[&format!("--ovnnb-db={nb}"), &format!("--ovnsb-db={sb}")]);
     }
 

@@ -203,7 +203,8 @@ impl Proxy {
 
     pub(crate) fn restore(&self) {
         let listener = UnixListener::bind(self.dir.path().join("sock")).unwrap();
-        let (to, deny) = (self.to.clone(), Arc::clone(&self.deny));
+        let to = self.to.clone();
+        let deny = Arc::clone(&self.deny);
         let task = basalt_runtime::spawn("proxy", async move {
             let mut connections = Vec::new();
             loop {
@@ -221,7 +222,8 @@ async fn pipe(mut client: UnixStream, mut server: UnixStream, deny: Arc<BTreeSet
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
         return;
     }
-    let (mut decoder, mut buffer) = (Decoder::new(1 << 30), vec![0; 1 << 16]);
+    let mut decoder = Decoder::new(1 << 30);
+    let mut buffer = vec![0; 1 << 16];
     loop {
         // Both reads are cancel-safe.
         tokio::select! {

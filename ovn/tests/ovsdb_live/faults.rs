@@ -33,7 +33,8 @@ async fn outcomes_are_true_when_the_server_is_killed() {
         let stop = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..8)
             .map(|writer| {
-                let (session, stop) = (session.clone(), Arc::clone(&stop));
+                let session = session.clone();
+                let stop = Arc::clone(&stop);
                 basalt_runtime::spawn("writer", async move {
                     let mut all = Vec::new();
                     for number in 0..10_000 {
@@ -84,7 +85,8 @@ async fn outcomes_are_true_when_the_server_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hanging_server_is_dropped() {
     require!("ovsdb-server", NB);
-    let (hangs, other) = (Server::standalone(NB).started().await, Server::standalone(NB).started().await);
+    let hangs = Server::standalone(NB).started().await;
+    let other = Server::standalone(NB).started().await;
     let mut wanted = options();
     (wanted.probe, wanted.connect) = (SECOND / 2, SECOND);
     let session = session(vec![hangs.remote(), other.remote()], wanted);
@@ -104,7 +106,8 @@ async fn a_hanging_server_is_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn remotes_take_turns() {
     require!("ovsdb-server", NB);
-    let (mut one, mut two) = (Server::standalone(NB).started().await, Server::standalone(NB).started().await);
+    let mut one = Server::standalone(NB).started().await;
+    let mut two = Server::standalone(NB).started().await;
     let unreachable = "unix:/nonexistent/sock".parse().unwrap();
     let session = session(vec![unreachable, one.remote(), two.remote()], options());
     session.transact(vec![insert("a")]).await.unwrap();
@@ -152,7 +155,8 @@ async fn a_reconnect_reads_only_what_changed() {
     let known = find(&monitor.snapshot().unwrap()).unwrap();
     let mut resumed = 0;
     for restart in [false, true] {
-        let (before, epoch) = (through.counts(), monitor.snapshot().unwrap().epoch());
+        let before = through.counts();
+        let epoch = monitor.snapshot().unwrap().epoch();
         proxy.cut();
         let name = format!("new-{restart}");
         direct.transact(vec![insert(&name)]).await.unwrap();
@@ -176,7 +180,8 @@ async fn a_reconnect_reads_only_what_changed() {
         assert_eq!(found.row("Logical_Switch", known).unwrap()["name"], format!("renamed-{restart}").into());
         let after = through.counts();
         assert_eq!((after.full, after.resumed), (1, resumed as u64));
-        let (read, full) = (after.received - before.received, dump.received);
+        let read = after.received - before.received;
+        let full = dump.received;
         eprintln!("restart {restart}: {read} bytes read after the reconnect, {full} at first");
         assert!(read * 40 < full, "{read} of {full}");
     }

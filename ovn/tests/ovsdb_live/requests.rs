@@ -33,7 +33,8 @@ async fn transactions_succeed_or_explain_why_not() {
         ])
         .await
         .unwrap();
-    let (switch, port) = (results[0].inserted().unwrap(), results[1].inserted().unwrap());
+    let switch = results[0].inserted().unwrap();
+    let port = results[1].inserted().unwrap();
     let read = session
         .transact(vec![Operation::select("Logical_Switch", vec![Condition::is(switch)], &["name", "ports"])])
         .await
@@ -199,7 +200,8 @@ async fn monitors_are_independent_and_end_when_dropped() {
         let table = MonitorTable::new("Logical_Switch", &["name"]);
         session.monitor(vec![table.only(Condition::includes("external_ids", Datum::map([("owner", owner)])))])
     };
-    let (mut mine, mut other) = (only("me"), only("you"));
+    let mut mine = only("me");
+    let mut other = only("you");
     assert!(mine.loaded(5 * SECOND).await.unwrap().table("Logical_Switch").is_empty());
     other.loaded(5 * SECOND).await.unwrap();
     session.transact(vec![Operation::insert("Logical_Switch", tagged("me"))]).await.unwrap();
@@ -251,7 +253,8 @@ async fn an_idle_session_stays_connected() {
         session(vec![format!("tcp:127.0.0.1:{port}").parse().unwrap()], options)
     };
     // One session that never sends probes, and one that sends them often.
-    let (silent, asking) = (quiet(600 * SECOND), quiet(SECOND / 4));
+    let silent = quiet(600 * SECOND);
+    let asking = quiet(SECOND / 4);
     tokio::time::sleep(13 * SECOND).await;
     for session in [&silent, &asking] {
         session.transact(vec![insert("x")]).await.unwrap();

@@ -33,7 +33,8 @@ impl Authority {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_are_authenticated() {
     require!("ovsdb-server", NB);
-    let (ours, foreign) = (Authority::new("ours"), Authority::new("foreign"));
+    let ours = Authority::new("ours");
+    let foreign = Authority::new("foreign");
     let port = port();
     let remotes = [format!("pssl:{port}:127.0.0.1")];
     let server = Server::with_database(&remotes, |db| drop(run("ovsdb-tool", &["create", db, NB])));
@@ -64,7 +65,8 @@ async fn both_sides_are_authenticated() {
 #[test]
 fn errors_name_the_wrong_certificate() {
     let ours = Authority::new("ours");
-    let ((certificate, key), (_, other)) = (ours.issue("a"), ours.issue("b"));
+    let (certificate, key) = ours.issue("a");
+    let (_, other) = ours.issue("b");
     let why = |ca: &str, certificate: &str, key: &str| Tls::new(ca, certificate, key).unwrap_err().to_string();
     assert!(Tls::new(&ours.pem(), &certificate, &key).is_ok());
     assert!(why("", &certificate, &key).starts_with("CA certificate: "));

@@ -57,8 +57,10 @@ pub struct Acl {
 impl Acl {
     /// Creates a list without rules in the default project. Apply has not assigned its number yet.
     pub fn new(name: AclName) -> Self {
-        let (description, config) = (String::new(), BTreeMap::new());
-        let (ingress, egress) = (Vec::new(), Vec::new());
+        let description = String::new();
+        let config = BTreeMap::new();
+        let ingress = Vec::new();
+        let egress = Vec::new();
         let project = ProjectName::default_project();
         Acl { name, project, number: 0, description, config, ingress, egress, generation: Generation(1) }
     }
@@ -198,7 +200,8 @@ fn subject(part: &str) -> Result<Subject, String> {
         return Ok(Subject::Net(ip.into()));
     }
     if let Some((Ok(first), Ok(last))) = part.split_once('-').map(|(a, b)| (a.trim().parse(), b.trim().parse())) {
-        let (first, last): (IpAddr, IpAddr) = (first, last);
+        let first: IpAddr = first;
+        let last: IpAddr = last;
         return if first.is_ipv4() == last.is_ipv4() && first <= last {
             Ok(Subject::Range(first, last))
         } else {
@@ -249,8 +252,10 @@ fn protocol(rule: &Rule) -> Result<Protocol, InvalidKey> {
         "" => Ok(None),
         text => text.parse::<u8>().map(Some).map_err(|_| bad(field, format!("{text:?} is not a number up to 255"))),
     };
-    let (from, to) = (&rule.source_port, &rule.destination_port);
-    let (kind, code) = (&rule.icmp_type, &rule.icmp_code);
+    let from = &rule.source_port;
+    let to = &rule.destination_port;
+    let kind = &rule.icmp_type;
+    let code = &rule.icmp_code;
     let none = |fields: [(&str, &String); 2], of: &str| match fields.iter().find(|(_, text)| !text.is_empty()) {
         Some((field, _)) => Err(bad(field, format!("is only for {of}"))),
         None => Ok(()),

@@ -37,7 +37,9 @@ pub struct AddressSet {
 impl AddressSet {
     /// Creates a set without addresses in the default project. Apply has not assigned its number yet.
     pub fn new(name: SetName) -> Self {
-        let (description, config, addresses) = (String::new(), BTreeMap::new(), Vec::new());
+        let description = String::new();
+        let config = BTreeMap::new();
+        let addresses = Vec::new();
         let project = ProjectName::default_project();
         AddressSet { name, project, number: 0, description, config, addresses, generation: Generation(1) }
     }

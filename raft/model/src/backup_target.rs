@@ -220,7 +220,8 @@ impl ClusterState {
 
     /// Returns the instances and storage volumes of a member whose `backups.target` names this target.
     pub fn backup_sources(&self, node: NodeId, target: &BackupTargetName) -> Vec<VolumeId> {
-        let (key, target) = (&tables::instance::BACKUPS_TARGET, Some(target.as_str()));
+        let key = &tables::instance::BACKUPS_TARGET;
+        let target = Some(target.as_str());
         let instances = self.concerning(node).filter(|found| {
             let is_here = found.placement.owner().is_some_and(|(owner, _)| owner == node);
             is_here && self.config_value(&found.project, &found.spec, key.name()) == target

@@ -40,7 +40,8 @@ impl CpuModel {
             return Some(format!("its processor is made by {}, not by {}", host.vendor, self.vendor));
         }
         if self.address_bits > host.address_bits {
-            let (needed, has) = (self.address_bits, host.address_bits);
+            let needed = self.address_bits;
+            let has = host.address_bits;
             return Some(format!("its processor has a physical address width of {has} bits, not of {needed}"));
         }
         let missing: Vec<&str> = self.features.difference(&host.features).take(NAMED).map(String::as_str).collect();

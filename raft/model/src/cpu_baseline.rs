@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn a_vm_gets_what_all_members_that_may_take_it_have() {
         let (mut state, vm) = cluster();
-        let (all, newer) = (Some(cpu("AMD", 43, "aes avx")), Some(cpu("AMD", 48, "aes avx avx512f svm")));
+        let all = Some(cpu("AMD", 43, "aes avx"));
+        let newer = Some(cpu("AMD", 48, "aes avx avx512f svm"));
         assert_eq!(state.cpu_baseline(&vm), Baseline { common: all, ..Baseline::default() });
         assert_eq!(state.cpu_baseline(&Instance { target: Target::Group(fast()), ..vm.clone() }).common, newer);
         let mut nested = vm.clone();

@@ -77,9 +77,11 @@ mod tests {
             devices: (!keys.is_empty()).then(|| ("d".to_owned(), map(keys))).into_iter().collect(),
             ..testing::profile("default")
         });
-        let (mut state, mut user) = (ClusterState::default(), testing::instance("v1"));
+        let mut state = ClusterState::default();
+        let mut user = testing::instance("v1");
         (user.spec.kind, user.run.intent) = (Kind::VirtualMachine, intent);
-        let (mut after, key) = (state.clone(), (present.project.clone(), present.name.clone()));
+        let mut after = state.clone();
+        let key = (present.project.clone(), present.name.clone());
         state.profiles.insert(key.clone(), present);
         after.profiles.insert(key, changed);
         check_user(&state, &after, &user).err().map(|error| error.to_string()).unwrap_or_default()

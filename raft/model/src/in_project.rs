@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn aliases_with_slashes_are_of_the_default_project() {
-        let (path, blue) = (AliasName::new("debian/12").unwrap(), ProjectName::new("blue").unwrap());
+        let path = AliasName::new("debian/12").unwrap();
+        let blue = ProjectName::new("blue").unwrap();
         let shared = AliasKey::in_default(path.clone());
         let own = AliasKey { project: blue, name: path };
         for (key, text) in [(&shared, r#""debian/12""#), (&own, r#""debian/12?project=blue""#)] {
@@ -128,7 +129,8 @@ mod tests {
 
     #[test]
     fn text_is_the_bare_name_in_the_default_project() {
-        let (lan, blue) = (NetworkName::new("lan0").unwrap(), ProjectName::new("blue").unwrap());
+        let lan = NetworkName::new("lan0").unwrap();
+        let blue = ProjectName::new("blue").unwrap();
         let shared = NetworkKey::in_default(lan.clone());
         let own = NetworkKey { project: blue, name: lan };
         for (key, text) in [(&shared, r#""lan0""#), (&own, r#""blue/lan0""#)] {

@@ -290,7 +290,8 @@ pub fn port_name(number: u32, instance: InstanceId, device: &str) -> String {
 /// Returns the router's hardware address: locally administered, unique to each network, and unlikely to match one of
 /// another cluster.
 pub fn router_mac(cluster: Uuid, number: u32) -> Mac {
-    let (id, [_, a, b, c]) = (cluster.as_bytes(), number.to_be_bytes());
+    let id = cluster.as_bytes();
+    let [_, a, b, c] = number.to_be_bytes();
     Mac([0x02, id[14], id[15], a, b, c])
 }
 

@@ -314,7 +314,8 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
         match added(state, volume, resource, &standbys) {
             Some(amount) => used = used.saturating_add(amount),
             None => {
-                let (of, name) = (name.as_str(), volume.name.as_str());
+                let of = name.as_str();
+                let name = volume.name.as_str();
                 let why = format!("project {of:?} is limited, so storage volume {name:?} must have a size");
                 undeclared.push(invalid(&resource.key(), why));
             }

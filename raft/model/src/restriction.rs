@@ -170,17 +170,12 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
     confinement::check(state, project)?;
     for profile in profiles(state, project) {
-        check_one(
-            state,
-            project,
-            &format!("profile {:?}", profile.name.as_str()),
-            (&profile.config, &profile.devices),
-        )?;
+        check_one(state, project, &format!("profile {:?}", profile.name.as_str()), &profile.config, &profile.devices)?;
     }
     for instance in state.instances.values().filter(|i| i.project == project.name) {
         // Profiles were checked above; this checks what the instance adds to them.
         let what = format!("instance {:?}", instance.name.as_str());
-        check_one(state, project, &what, (&instance.spec.config, &instance.spec.devices))?;
+        check_one(state, project, &what, &instance.spec.config, &instance.spec.devices)?;
         imposed::check(state, project, instance)?;
         networks::check_routes(state, project, instance)?;
     }
@@ -189,7 +184,8 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
     for network in state.networks.values().filter(|n| n.project == project.name) {
         if let Some(uplink) = network.uplink().filter(|uplink| !state.may_lead_out(&project.name, &uplink.name)) {
-            let (of, network) = (project.name.as_str(), network.name.as_str());
+            let of = project.name.as_str();
+            let network = network.name.as_str();
             let why = format!("project {of:?} does not allow uplink {:?} of network {network:?}", uplink.name.as_str());
             return Err(invalid(UPLINKS, why));
         }
@@ -208,12 +204,13 @@ fn profiles<'a>(state: &'a ClusterState, project: &Project) -> Vec<&'a Profile> 
     named.into_iter().filter_map(|name| state.profile_of(&project.name, name)).collect()
 }
 
-fn check_one(state: &ClusterState, project: &Project, owner: &str, (config, devices): (&Config, &Devices)) -> Outcome {
+fn check_one(state: &ClusterState, project: &Project, owner: &str, config: &Config, devices: &Devices) -> Outcome {
     let refuse = |key: &str, what: String| {
         let why = format!("project {:?} does not allow {what} of {owner}", project.name.as_str());
         Err(invalid(key, why))
     };
-    let (nesting, privilege) = (project::RESTRICTED_CONTAINERS_NESTING, project::RESTRICTED_CONTAINERS_PRIVILEGE);
+    let nesting = project::RESTRICTED_CONTAINERS_NESTING;
+    let privilege = project::RESTRICTED_CONTAINERS_PRIVILEGE;
     if instance::SECURITY_NESTING.of(config) && blocks(project, &nesting) {
         return refuse(nesting.name(), instance::SECURITY_NESTING.name().into());
     }
@@ -247,7 +244,8 @@ pub fn allows_backup_target(project: &Project, target: &str) -> bool {
 fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outcome {
     let key = instance::BACKUPS_TARGET;
     let Some(target) = key.text(config).filter(|target| !allows_backup_target(project, target)) else { return Ok(()) };
-    let (name, allowed) = (project.name.as_str(), word(project, TARGETS));
+    let name = project.name.as_str();
+    let allowed = word(project, TARGETS);
     Err(invalid(TARGETS, format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}")))
 }
 
@@ -329,7 +327,7 @@ mod tests {
     fn keys_of_guests() {
         let state = ClusterState { feature_level: LEVEL_9, ..ClusterState::default() };
         let verdict = |keys: &[(&str, &str)], config: &[(&str, &str)]| {
-            check_one(&state, &project(keys), "it", (&map(config), &Devices::new())).is_ok()
+            check_one(&state, &project(keys), "it", &map(config), &Devices::new()).is_ok()
         };
         for (key, allow, config) in [
             ("restricted.containers.nesting", "allow", ("security.nesting", "true")),
@@ -354,7 +352,7 @@ mod tests {
     fn users_of_the_host_are_those_listed() {
         let refused = |keys: &[(&str, &str)], ids: &str| {
             let config = map(&[("raw.idmap", ids)]);
-            let checked = check_one(&ClusterState::default(), &project(keys), "it", (&config, &Devices::new()));
+            let checked = check_one(&ClusterState::default(), &project(keys), "it", &config, &Devices::new());
             checked.unwrap_err().to_string()
         };
         let users = [("restricted", "true"), ("restricted.idmap.uid", "7,1000-1010")];

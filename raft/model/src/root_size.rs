@@ -24,8 +24,10 @@ impl ClusterState {
         if self.feature_level < LEVEL_10 {
             return None;
         }
-        let (root, is_container) = (self.root_disk(&found.project, &found.spec)?, found.spec.kind == Kind::Container);
-        let (size, pool) = (root.size.filter(|size| *size > 0), self.pools.get(&root.pool)?);
+        let root = self.root_disk(&found.project, &found.spec)?;
+        let is_container = found.spec.kind == Kind::Container;
+        let size = root.size.filter(|size| *size > 0);
+        let pool = self.pools.get(&root.pool)?;
         if is_container && self.is_shared_pool(&root.pool) {
             return Some((size.unwrap_or(DISK_SIZE), "is on shared storage"));
         }
@@ -38,7 +40,7 @@ impl ClusterState {
     }
 
     /// Refuses to shrink the root disk of an instance, which gets `project`, `spec` and the profiles of `after`.
-    pub(crate) fn keeps_root(&self, found: &Instance, after: &Self, (project, spec): (&ProjectName, &Spec)) -> Outcome {
+    pub(crate) fn keeps_root(&self, found: &Instance, after: &Self, project: &ProjectName, spec: &Spec) -> Outcome {
         match self.least_root(found, project) {
             Some((least, why)) if after.is_root_below(project, spec, least) => Err(invalid(
                 "devices",

@@ -433,7 +433,8 @@ fn routes_to_a_bridge_take_nothing_from_others() {
 #[test]
 fn a_bridge_with_a_tunnel_keeps_a_short_name() {
     let mut world = World::new();
-    let (name, description) = (NetworkKey::in_default(lab()), String::new());
+    let name = NetworkKey::in_default(lab());
+    let description = String::new();
     let config = map(&[("ipv4.address", "10.9.0.1/24"), ("tunnel.office.protocol", "vxlan")]);
     world.ok(Command::Network(NetworkCommand::Update { name: name.clone(), expect: None, description, config }));
     let rename =
@@ -448,7 +449,8 @@ fn a_bridge_with_a_tunnel_keeps_a_short_name() {
 fn a_bridge_that_cannot_be_built_is_refused() {
     let mut world = World::new();
     let update = |config: &[(&str, &str)]| {
-        let (name, description) = (NetworkKey::in_default(lab()), String::new());
+        let name = NetworkKey::in_default(lab());
+        let description = String::new();
         Command::Network(NetworkCommand::Update { name, expect: None, description, config: map(config) })
     };
     let subnet = ("ipv4.address", "10.9.0.1/24");

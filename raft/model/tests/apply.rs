@@ -246,7 +246,9 @@ fn projects_come_to_images_of_their_own() {
 fn volumes_come_to_everything() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut kinds, mut ends, mut followed) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut kinds = BTreeSet::new();
+    let mut ends = BTreeSet::new();
+    let mut followed = 0;
     for _ in 0..2000 {
         let ops = prop::collection::vec(any::<Op>(), 150).new_tree(&mut runner).unwrap().current();
         let mut state = supplied();
@@ -283,7 +285,8 @@ fn volumes_come_to_everything() {
 fn members_come_to_take_over() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut kinds, mut lost) = (BTreeSet::new(), 0);
+    let mut kinds = BTreeSet::new();
+    let mut lost = 0;
     for _ in 0..2000 {
         let ops = prop::collection::vec(any::<Op>(), 150).new_tree(&mut runner).unwrap().current();
         let mut state = watched();
@@ -353,7 +356,8 @@ fn an_instance_does_not_come_back_from_the_dead() {
         Command::Instance(InstanceCommand::Create(Box::new(fresh)))
     };
     let delete = |id: u128| {
-        let (id, stop) = (InstanceId(Uuid::from_u128(id)), StopMode::default());
+        let id = InstanceId(Uuid::from_u128(id));
+        let stop = StopMode::default();
         let intent = Intent::Deleted;
         Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: Timestamp(1) })
     };

@@ -103,7 +103,8 @@ pub(crate) fn add_project(name: &str, config: &[(&str, &str)]) -> Command {
 }
 
 pub(crate) fn update_project(name: &str, config: &[(&str, &str)]) -> Command {
-    let (name, config) = (project(name), map(config));
+    let name = project(name);
+    let config = map(config);
     Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
 }
 
@@ -172,7 +173,8 @@ fn put_peer(network: &str, target: &str) -> Command {
         target: key(target),
         generation: Generation(1),
     };
-    let (network, peer) = (key(network), Box::new(peer));
+    let network = key(network);
+    let peer = Box::new(peer);
     Command::Network(NetworkCommand::PutPeer { network, peer, expect: Expect::Absent })
 }
 
@@ -295,7 +297,8 @@ fn networks_of_two_projects_can_be_joined() {
     let used = world.refused(remove("other/lan0"));
     assert_eq!(used, "network lan0 is the target of peer p of a network of another project");
     world.ok(put_acl("own/web", "@lan0/p"));
-    let (network, name) = (key("own/lan0"), PeerName::new("p").unwrap());
+    let network = key("own/lan0");
+    let name = PeerName::new("p").unwrap();
     let unjoin = Command::Network(NetworkCommand::RemovePeer { network, name });
     assert!(world.refused(unjoin.clone()).contains("/1.0/network-acls/web?project=own"));
     world.ok(Command::Acl(AclCommand::Remove(acl("own/web"))));
@@ -353,7 +356,8 @@ fn limits_and_uplinks_of_restricted_projects() {
     assert!(why.starts_with("restricted.networks.uplinks: ") && why.contains("up0"), "{why}");
     world.logical("other/lan0", 4);
     let update = |config: &[(&str, &str)]| {
-        let (name, config) = (key("other/lan0"), map(config));
+        let name = key("other/lan0");
+        let config = map(config);
         Command::Network(NetworkCommand::Update { name, expect: None, description: String::new(), config })
     };
     assert!(world.refused(update(&out)).starts_with("restricted.networks.uplinks: "));
@@ -401,7 +405,8 @@ fn members_of_level_1_know_nothing_of_it() {
 
 /// A profile with a root disk and a limit.
 fn sized(of: &str, name: &str, memory: &str) -> Profile {
-    let (config, devices) = (map(&[("limits.memory", memory)]), testing::root_disk("local"));
+    let config = map(&[("limits.memory", memory)]);
+    let devices = testing::root_disk("local");
     Profile { project: project(of), config, devices, ..testing::profile(name) }
 }
 
@@ -433,7 +438,9 @@ fn a_project_without_profiles_uses_those_of_the_default_project() {
     assert!(why.contains("\"guest\" is limited to 2048MiB"), "{why}");
     let bare = Profile { devices: Default::default(), ..sized("default", "web", "1GiB") };
     assert!(world.refused(update_profile(bare)).contains("no root disk"));
-    let (of, name, to) = (project("default"), ProfileName::new("web").unwrap(), ProfileName::new("shop").unwrap());
+    let of = project("default");
+    let name = ProfileName::new("web").unwrap();
+    let to = ProfileName::new("shop").unwrap();
     let remove = |name: &ProfileName| ProfileCommand::Remove { project: of.clone(), name: name.clone() };
     assert!(world.refused(Command::Profile(remove(&name))).contains("used by instance c1"));
     let rename = ProfileCommand::Rename { project: of.clone(), name: name.clone(), to: to.clone() };
@@ -451,7 +458,8 @@ fn a_project_without_profiles_uses_those_of_the_default_project() {
 #[test]
 fn whose_profiles_count_is_changed_only_where_nothing_is_lost() {
     let mut world = World::new();
-    let (yes, no) = ([("features.profiles", "true")], [("features.profiles", "false")]);
+    let yes = [("features.profiles", "true")];
+    let no = [("features.profiles", "false")];
     let held = |world: &World| world.0.profiles.keys().filter(|(of, _)| *of == project("guest")).count();
     world.ok(add_project("guest", &no));
     world.ok(update_project("guest", &yes));
@@ -465,7 +473,8 @@ fn whose_profiles_count_is_changed_only_where_nothing_is_lost() {
     world.ok(update_profile(empty));
     world.ok(Command::Profile(ProfileCommand::Add(sized("guest", "web", "1GiB"))));
     assert!(world.refused(update_project("guest", &no)).contains("profile web"));
-    let (of, name) = (project("guest"), ProfileName::new("web").unwrap());
+    let of = project("guest");
+    let name = ProfileName::new("web").unwrap();
     world.ok(Command::Profile(ProfileCommand::Remove { project: of, name }));
     world.logical("lan0", 1);
     world.instance("guest", "c1", &[("network", "lan0")]);
@@ -505,7 +514,8 @@ fn what_a_project_holds_is_in_a_fixed_order_and_can_be_removed() {
     ];
     assert_eq!(paths, expected);
 
-    let (stop, at) = (StopMode::default(), Timestamp(2));
+    let stop = StopMode::default();
+    let at = Timestamp(2);
     let delete = InstanceCommand::SetRun { id, intent: Intent::Deleted, restart: false, stop, at };
     world.ok(Command::Instance(delete));
     for object in world.0.held_by(&project("full")) {

@@ -79,7 +79,8 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         let before = world.get("a").spec.clone();
         let mut wanted = before.clone();
         wanted.config = testing::map(&[("user.when", "then"), ("volatile.base_image", "x")]);
-        let (spec, stop) = (Box::new(wanted.clone()), StopMode::default());
+        let spec = Box::new(wanted.clone());
+        let stop = StopMode::default();
         world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop }));
         let edit = InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(wanted.clone()) };
         if level == LEVEL_9 {
@@ -113,7 +114,8 @@ fn a_restore_that_fails_may_leave_the_new_configuration() {
     world.ok(Command::Profile(ProfileCommand::Add(web.clone())));
     let wanted = world.get("a").spec.clone();
     world.0.instances.get_mut(&id("a")).unwrap().spec.profiles.push(web.name.clone());
-    let (spec, stop) = (Box::new(wanted.clone()), StopMode::default());
+    let spec = Box::new(wanted.clone());
+    let stop = StopMode::default();
     world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop }));
     world.ok(Command::Profile(ProfileCommand::Remove { project: web.project, name: web.name }));
     let held = world.get("a").report.clone().unwrap();
@@ -144,7 +146,8 @@ fn the_source_of_a_copy_stays_until_the_copy_is_made() {
             world.report(id("b"), 1, 0);
             assert!(world.0.snapshots.get(&(id("b"), shot(11))).unwrap().is_ready());
         } else {
-            let (stop, at) = (StopMode::default(), Timestamp(1));
+            let stop = StopMode::default();
+            let at = Timestamp(1);
             let intent = Intent::Deleted;
             let undo = InstanceCommand::SetRun { id: id("b"), intent, restart: false, stop, at };
             world.ok(Command::Instance(undo));
@@ -170,7 +173,8 @@ fn a_copy_that_failed_at_first_is_whole_when_it_is_made_after_all() {
         at: Timestamp(1),
     };
     world.ok(Command::Instance(InstanceCommand::Report { id: id("b"), report: failed }));
-    let (stop, at) = (StopMode::default(), Timestamp(1));
+    let stop = StopMode::default();
+    let at = Timestamp(1);
     let again = InstanceCommand::SetRun { id: id("b"), intent: Intent::Running, restart: false, stop, at };
     world.ok(Command::Instance(again));
     world.report(id("b"), 1, 1);
@@ -194,8 +198,11 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
     let warnings = |phase, intent| {
         let mut world = World::new();
         world.ok(run(intent));
-        let (request, reason) = (world.get("a").run.request, Some("out of memory".to_owned()));
-        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(9));
+        let request = world.get("a").run.request;
+        let reason = Some("out of memory".to_owned());
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let at = Timestamp(9);
         let report = Report { epoch, generation, phase, made: true, request, reason, at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let causes = decision::warning::causes(&world.0, &[], Timestamp(10));
@@ -209,7 +216,8 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
 
 #[test]
 fn a_change_that_waits_for_a_restart_is_no_failure() {
-    let (waits, level) = ("device eth1: it gets this interface at its next start", basalt_model::level::LEVEL_10);
+    let waits = "device eth1: it gets this interface at its next start";
+    let level = basalt_model::level::LEVEL_10;
     for (level, reason, expected) in [
         (level, waits.to_owned(), warning::Kind::DeferredChange),
         (level, format!("{waits}; device eth2: no bridge br9"), warning::Kind::InstanceFailure),
@@ -218,7 +226,10 @@ fn a_change_that_waits_for_a_restart_is_no_failure() {
         let mut world = World::new();
         world.0.feature_level = level;
         world.ok(run(Intent::Running));
-        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Running, Timestamp(9));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Running;
+        let at = Timestamp(9);
         let report = Report { epoch, generation, phase, made: true, request: 1, reason: Some(reason), at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let causes = decision::warning::causes(&world.0, &[], Timestamp(10));
@@ -231,8 +242,10 @@ fn the_memory_of_a_vm_belongs_to_one_request_or_snapshot() {
     let mut world = World::new();
     world.0.feature_level = LEVEL_9;
     let with_memory = |number| {
-        let (name, at) = (SnapshotName::new(format!("s{number}")).unwrap(), Timestamp(5));
-        let (instance, id) = (id("a"), shot(number));
+        let name = SnapshotName::new(format!("s{number}")).unwrap();
+        let at = Timestamp(5);
+        let instance = id("a");
+        let id = shot(number);
         Command::Snapshot(SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at: Timestamp::NEVER })
     };
     world.busy(with_memory(1), "is not running");
@@ -244,7 +257,10 @@ fn the_memory_of_a_vm_belongs_to_one_request_or_snapshot() {
     assert_eq!((memory_of(1), memory_of(2)), (Some(shot(1).0), None));
     assert_eq!(world.get("a").spec.saved_memory(), None, "the machine runs on");
 
-    let (id, intent, memory, at) = (id("a"), Intent::Stopped, Memory::Save, Timestamp(6));
+    let id = id("a");
+    let intent = Intent::Stopped;
+    let memory = Memory::Save;
+    let at = Timestamp(6);
     world.ok(Command::Instance(InstanceCommand::SetRunAndMemory { id, intent, memory, at }));
     let asked = world.get("a").run;
     assert_eq!((asked.intent, asked.request, asked.memory), (Intent::Stopped, 2, Memory::Save));

@@ -374,7 +374,8 @@ fn pools_and_members_with_volumes_stay() {
 }
 
 fn set_project(name: &str, config: &[(&str, &str)]) -> Command {
-    let (name, config) = (ProjectName::new(name).unwrap(), map(config));
+    let name = ProjectName::new(name).unwrap();
+    let config = map(config);
     Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
 }
 
@@ -464,7 +465,8 @@ fn an_instance_from_elsewhere_has_its_owner_from_the_start() {
         size: 0,
     };
     let import = |instance: &Instance| {
-        let (instance, snapshots) = (Box::new(instance.clone()), vec![taken.clone()]);
+        let instance = Box::new(instance.clone());
+        let snapshots = vec![taken.clone()];
         Command::Instance(InstanceCommand::Import { instance, snapshots })
     };
     let created = Command::Instance(InstanceCommand::Create(Box::new(new.clone())));

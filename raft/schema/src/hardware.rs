@@ -36,7 +36,8 @@ impl FromStr for PciAddress {
                 _ => return None,
             };
             let below = |digits, end| u8::try_from(hexadecimal(digits, 2).filter(|number| *number < end)?).ok();
-            let (domain, bus) = (hexadecimal(domain, 8)?, below(bus, 256)?);
+            let domain = hexadecimal(domain, 8)?;
+            let bus = below(bus, 256)?;
             Some(PciAddress { domain, bus, slot: below(slot, 32)?, function: below(function, 8)? })
         };
         read().ok_or_else(|| format!("{text:?} is not a PCI address such as 0000:03:00.0"))

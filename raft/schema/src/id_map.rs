@@ -60,7 +60,8 @@ fn parse_line(line: &str) -> Result<Vec<HostIds>, String> {
         ["gid", host, guest] => (&[IdKind::Group][..], host, guest),
         _ => return Err(format!("{line:?} is not of the form `both 1000 1000`, `uid 50-60 500-510` or `gid 50 500`")),
     };
-    let (host, guest) = (parse_range(host)?, parse_range(guest)?);
+    let host = parse_range(host)?;
+    let guest = parse_range(guest)?;
     let count = host.end() - host.start() + 1;
     if guest.end() - guest.start() + 1 != count {
         return Err(format!("{line:?}: the two ranges differ in length"));

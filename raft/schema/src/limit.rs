@@ -108,7 +108,8 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     let mut set = std::collections::BTreeSet::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last): (u32, u32) = (first.parse().map_err(|_| bad())?, last.parse().map_err(|_| bad())?);
+        let first: u32 = first.parse().map_err(|_| bad())?;
+        let last: u32 = last.parse().map_err(|_| bad())?;
         if first > last || last > 4095 {
             return Err(bad());
         }
@@ -149,7 +150,8 @@ pub fn parse_allowance(text: &str) -> Result<Allowance, String> {
     }
     let (run, each) = text.split_once('/').ok_or_else(bad)?;
     let ms = |t: &str| t.strip_suffix("ms").and_then(|n| n.parse::<u64>().ok()).ok_or_else(bad);
-    let (run, each) = (ms(run)?, ms(each)?);
+    let run = ms(run)?;
+    let each = ms(each)?;
     // The kernel accepts periods from 1 ms to 1 s, and quotas of at least 1 ms.
     if run >= 1 && (1..=1000).contains(&each) && run <= each * 4096 {
         Ok(Allowance::Quota(run * 1000, each * 1000))

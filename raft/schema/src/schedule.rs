@@ -117,7 +117,8 @@ impl Schedule {
 
 impl Fields {
     fn name(&self, at: Minute) -> bool {
-        let (day, weekday) = (self.days.contains(&at.day), self.weekdays.contains(&at.weekday));
+        let day = self.days.contains(&at.day);
+        let weekday = self.weekdays.contains(&at.weekday);
         let date = if self.either { day || weekday } else { day && weekday };
         date && self.minutes.contains(&at.minute) && self.hours.contains(&at.hour) && self.months.contains(&at.month)
     }
@@ -132,12 +133,12 @@ fn fields(text: &str) -> Result<Fields, String> {
         ));
     };
     // Sunday is both 0 and 7.
-    let weekdays = field(weekday, (0, 7), WEEKDAYS)?.into_iter().map(|day| day % 7).collect();
+    let weekdays = field(weekday, 0, 7, WEEKDAYS)?.into_iter().map(|day| day % 7).collect();
     Ok(Fields {
-        minutes: field(minute, (0, 59), &[])?,
-        hours: field(hour, (0, 23), &[])?,
-        days: field(day, (1, 31), &[])?,
-        months: field(month, (1, 12), MONTHS)?,
+        minutes: field(minute, 0, 59, &[])?,
+        hours: field(hour, 0, 23, &[])?,
+        days: field(day, 1, 31, &[])?,
+        months: field(month, 1, 12, MONTHS)?,
         weekdays,
         either: !day.starts_with(['*', '?']) && !weekday.starts_with(['*', '?']),
     })
@@ -145,7 +146,7 @@ fn fields(text: &str) -> Result<Fields, String> {
 
 /// `*`, `?` (the same), `7`, `1-5`, each with `/2` or without, and lists of them. The numbers from `first` on may have
 /// `names`.
-fn field(text: &str, (first, last): (u8, u8), names: &[&str]) -> Result<BTreeSet<u8>, String> {
+fn field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
     let bad = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
     let mut all = BTreeSet::new();
     for part in text.split(',') {

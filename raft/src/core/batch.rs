@@ -53,8 +53,10 @@ impl Batcher {
 }
 
 async fn submit(raft: Raft, mut queued: mpsc::Receiver<Queued>) {
-    let (mut batch, mut running) = (Vec::new(), FuturesUnordered::new());
-    let (mut callers, mut committed) = (0, Instant::now());
+    let mut batch = Vec::new();
+    let mut running = FuturesUnordered::new();
+    let mut callers = 0;
+    let mut committed = Instant::now();
     loop {
         // Both arms are cancel-safe.
         tokio::select! {
@@ -108,7 +110,9 @@ mod tests {
             (CALLERS, 2, 3, GATHER),
             (CALLERS, CALLERS - 1, CALLERS, Duration::ZERO),
         ] {
-            let ((queue, mut queued), mut batch, begun) = (mpsc::channel(QUEUED), vec![()], Instant::now());
+            let (queue, mut queued) = mpsc::channel(QUEUED);
+            let mut batch = vec![()];
+            let begun = Instant::now();
             (0..more).for_each(|_| queue.try_send(()).unwrap());
             gather(&mut queued, &mut batch, callers, begun + GATHER).await;
             assert_eq!((batch.len(), begun.elapsed()), (size, waited), "{callers} callers");

@@ -17,7 +17,9 @@ impl Core {
     /// Publishes the leader, updates the metrics, and campaigns when the leader is silent. Returns why the engine stopped,
     /// or `None` if it was asked to.
     pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
-        let (watcher, candidate, follower) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
+        let watcher = Arc::clone(self);
+        let candidate = Arc::clone(self);
+        let follower = Arc::clone(self);
         let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_missed().await });
         let spare = Arc::clone(self);
         let _follow = basalt_runtime::spawn("raft-follow", async move { spare.follow_relays().await });

@@ -29,7 +29,8 @@ fn state(members: &[(u64, &str, bool)]) -> ClusterState {
 }
 
 fn group(voters: &[u64], learners: &[u64]) -> Group {
-    let (voters, learners) = (voters.iter().copied().collect(), learners.iter().copied().collect());
+    let voters = voters.iter().copied().collect();
+    let learners = learners.iter().copied().collect();
     Group { voters, learners, ..Group::default() }
 }
 
@@ -104,7 +105,8 @@ fn a_lost_voter_is_replaced_only_by_a_healthy_member_that_has_caught_up() {
 
 #[test]
 fn voters_that_take_entries_keep_their_votes_while_they_are_offline() {
-    let (unheard, all) = (state(&[(1, "a", false), (2, "b", true), (3, "c", true)]), group(&[1, 2, 3], &[]));
+    let unheard = state(&[(1, "a", false), (2, "b", true), (3, "c", true)]);
+    let all = group(&[1, 2, 3], &[]);
     assert_eq!(next_change(&unheard, &all, 1, |_| true), None);
     let removal = Group { removing: [3].into(), ..all };
     assert_eq!(next_change(&unheard, &removal, 1, |_| true), set(&[1]), "two members have one voter");
@@ -115,7 +117,7 @@ fn a_voter_that_shuts_down_is_replaced_but_the_voters_never_become_fewer() {
     // Member 2 is the only one in its failure domain.
     let five = state(&[(1, "a", false), (2, "b", false), (3, "c", false), (4, "a", false), (5, "a", false)]);
     let after = |group: &Group, departed: &[u64], silent: u64| {
-        after_shutdowns(&five, group, (1, &departed.iter().copied().collect()), |id| id != silent)
+        after_shutdowns(&five, group, 1, &departed.iter().copied().collect(), |id| id != silent)
     };
     let before = group(&[1, 2, 3], &[4, 5]);
     assert_eq!(after(&before, &[2], 0), set(&[1, 3, 4]));
@@ -207,7 +209,8 @@ fn plans_converge() {
             .collect();
         let clients: Vec<u64> = (1..=count).filter(|_| random.random_bool(0.3)).collect();
         let state = as_clients(state(&members), &clients);
-        let (mut group, mut me) = (group(&[1], &[]), 1);
+        let mut group = group(&[1], &[]);
+        let mut me = 1;
         for step in 0.. {
             assert!(step < 30, "seed {seed} does not converge: {group:?}");
             match plan(&state, &group, me, |_| true) {
@@ -314,7 +317,8 @@ impl Simulation {
 fn no_accepted_removal_breaks_the_quorum() {
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for seed in 0..500 {
         let mut random = SmallRng::seed_from_u64(seed);
         let first = state(&[(1, "a", false)]);

@@ -61,15 +61,18 @@ async fn handshake(
 #[tokio::test]
 async fn members_of_one_cluster_connect() {
     let secrets = secrets();
-    let (a, b) = (good(&secrets, 1), good(&secrets, 2));
+    let a = good(&secrets, 1);
+    let b = good(&secrets, 2);
     let seen = handshake(&a, tls::client_config(&b).unwrap(), 1).await.unwrap();
     assert_eq!(seen, Some(fingerprint(&b.certificate).unwrap()));
 }
 
 #[tokio::test]
 async fn foreign_members_are_refused_on_both_sides() {
-    let (ours, theirs) = (secrets(), secrets());
-    let (a, foreign) = (good(&ours, 1), good(&theirs, 2));
+    let ours = secrets();
+    let theirs = secrets();
+    let a = good(&ours, 1);
+    let foreign = good(&theirs, 2);
     handshake(&a, tls::client_config(&foreign).unwrap(), 1).await.unwrap_err();
     // A foreign member that trusts our CA, so that only our server can refuse it.
     let trusting = NodeIdentity { ca_certificate: ours.ca_certificate.clone(), ..foreign.clone() };

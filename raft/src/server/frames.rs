@@ -98,7 +98,8 @@ async fn answer(
 
 async fn close(mut frames: Frames, refusal: Option<Status>) {
     if let Some(status) = refusal {
-        let (code, message) = (status.code().into(), status.message().to_owned());
+        let code = status.code().into();
+        let message = status.message().to_owned();
         let refusal = Refusal { code, message, removed: removed::is_refusal(&status) };
         // If that fails, the caller sees the connection end.
         let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });

@@ -92,7 +92,8 @@ impl Content {
             Bound::Unbounded => u64::MAX,
         };
         let clamp = |i: u64| usize::try_from(i.saturating_sub(first)).unwrap_or(usize::MAX).min(self.entries.len());
-        let (begin, end) = (clamp(begin), clamp(end));
+        let begin = clamp(begin);
+        let end = clamp(end);
         self.entries.range(begin.min(end)..end).cloned().collect()
     }
 }

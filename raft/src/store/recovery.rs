@@ -86,7 +86,7 @@ pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error>
     let backup = back_up(dir, &damage)?;
     let vote = Vote::new(last.committed_leader_id().term, me.0);
     let vote = damage.vote.filter(|held| *held >= vote).unwrap_or(vote);
-    truncate(dir, &damage, (vote, options.segment_bytes))?;
+    truncate(dir, &damage, vote, options.segment_bytes)?;
     Ok(Recovered { last: last.index(), lost: damage.lost.filter(|lost| *lost > last.index()), backup })
 }
 
@@ -113,7 +113,7 @@ fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
         scan.group = meta.last_membership.nodes().map(|(id, _)| *id).collect();
     }
     let numbers = segment_numbers(dir)?;
-    let Some(first) = numbers.first() else { return scan.damage(dir, (1, 0), "the log is missing".into()).map(Some) };
+    let Some(first) = numbers.first() else { return scan.damage(dir, 1, 0, "the log is missing".into()).map(Some) };
     for (number, next) in numbers.iter().zip(*first..) {
         let path = segment_path(dir, *number);
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
@@ -123,18 +123,18 @@ fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
             Some((0, "a segment of the log is missing before this one".into()))
         };
         if let Some((offset, what)) = wrong {
-            return scan.damage(dir, (*number, offset), what).map(Some);
+            return scan.damage(dir, *number, offset, what).map(Some);
         }
     }
     let begin = scan.content.hard_state.purged.map_or(0, |purged| purged.index() + 1);
     if scan.content.entries().front().is_some_and(|entry| entry.log_id.index() != begin) {
         // Entries after a gap cannot be applied.
         scan.content.clear();
-        return scan.damage(dir, (*first, 0), "the beginning of the log is missing".into()).map(Some);
+        return scan.damage(dir, *first, 0, "the beginning of the log is missing".into()).map(Some);
     }
     match (scan.saved, scan.content.hard_state.vote) {
         // An interrupted recovery has just created the log again.
-        (Some(_), None) => scan.damage(dir, (*first, 0), "the vote is missing".into()).map(Some),
+        (Some(_), None) => scan.damage(dir, *first, 0, "the vote is missing".into()).map(Some),
         (Some(_) | None, _) => Ok(None),
     }
 }
@@ -193,8 +193,10 @@ impl Scan {
         last.filter(|_| initialised)
     }
 
-    fn damage(mut self, dir: &Path, (segment, offset): (u64, usize), what: String) -> Result<Damage, Error> {
-        let (last, vote, mut lost) = (self.last(), self.content.hard_state.vote, None);
+    fn damage(mut self, dir: &Path, segment: u64, offset: usize, what: String) -> Result<Damage, Error> {
+        let last = self.last();
+        let vote = self.content.hard_state.vote;
+        let mut lost = None;
         for number in segment_numbers(dir)?.into_iter().filter(|number| *number >= segment) {
             let path = segment_path(dir, number);
             let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
@@ -223,7 +225,8 @@ fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
     let backup = dir.join(format!("damaged-{number}"));
     DirBuilder::new().mode(0o700).create(&backup).map_err(Error::io("create", &backup))?;
     for number in segment_numbers(dir)?.into_iter().filter(|number| *number >= damage.segment) {
-        let (from, to) = (segment_path(dir, number), segment_path(&backup, number));
+        let from = segment_path(dir, number);
+        let to = segment_path(&backup, number);
         std::fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(Error::io("write", &to))?;
     }
     sync_dir(&backup)?;
@@ -234,7 +237,7 @@ fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
 /// Truncates the log before the damage, and appends a vote: the previous vote may be in the lost part, and the next
 /// term must be above that of the last entry. The vote is written while the rest is still damaged, so that an
 /// interrupted recovery can be repeated.
-fn truncate(dir: &Path, damage: &Damage, (vote, length): (Vote, u64)) -> Result<(), Error> {
+fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), Error> {
     let numbers = segment_numbers(dir)?;
     // Newest first: an interruption at any point loses no good part.
     for number in numbers.iter().rev().filter(|number| **number > damage.segment) {
@@ -262,7 +265,8 @@ fn truncate(dir: &Path, damage: &Damage, (vote, length): (Vote, u64)) -> Result<
 pub(super) fn append(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
     let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what))?;
-    let (mut payload, mut frame) = (Vec::new(), Vec::new());
+    let mut payload = Vec::new();
+    let mut frame = Vec::new();
     segment::put_record(&mut payload, Kind::Vote, &vote).map_err(Error::io("write", path))?;
     segment::put_frame(&mut frame, &payload, good.next_sequence, good.head.salt);
     let file = open_segment(path).map_err(Error::io("open", path))?;

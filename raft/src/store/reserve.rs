@@ -64,7 +64,8 @@ mod tests {
             return basalt_facility::skip(module_path!(), &format!("there is no {device}"));
         }
         let dir = tempfile::tempdir().unwrap();
-        let (image, directory) = (dir.path().join("image"), dir.path().join("mount"));
+        let image = dir.path().join("image");
+        let directory = dir.path().join("mount");
         File::create(&image).unwrap().set_len(256 << 20).unwrap();
         std::fs::create_dir(&directory).unwrap();
         let make = "mkfs.btrfs -q \"$0\" && mount -o loop \"$0\" \"$1\"";

@@ -16,7 +16,7 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote};
 use crate::{Error, history};
 
 /// Makes `me` the only voter of `state`, which is as of the given entry. The caller holds the directory's lock.
-pub(crate) fn alone(dir: &Path, me: NodeId, (term, index): (u64, u64), state: &ClusterState) -> Result<(), Error> {
+pub(crate) fn alone(dir: &Path, me: NodeId, term: u64, index: u64, state: &ClusterState) -> Result<(), Error> {
     let log = replay(dir)?;
     let term = log.content.hard_state.vote.map_or(term, |vote| vote.leader_id.term.max(term));
     let vote = Vote::new(history::leap(term), me.0);

@@ -171,7 +171,8 @@ fn same_settings(a: &ClusterState, b: &ClusterState) -> bool {
     // Each start from an image changes when that was last used.
     let held =
         |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
-    let (held_before, held_now): (Vec<_>, Vec<_>) = (held(a), held(b));
+    let held_before: Vec<_> = held(a);
+    let held_now: Vec<_> = held(b);
     a.secrets == b.secrets
         && a.feature_level == b.feature_level
         && a.config == b.config
@@ -225,7 +226,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let shared = Arc::clone(&self.shared);
         // Held until the state is published: a writer that waits would otherwise replace the snapshot by an older one.
         let _one = shared.writing.lock().await;
-        let (dir, announced) = (shared.dir.clone(), meta.clone());
+        let dir = shared.dir.clone();
+        let announced = meta.clone();
         let work =
             basalt_runtime::spawn_blocking("raft-snapshot-install", move || snapshot::install(&dir, &file, &announced));
         self.state = work.await.map_err(io::Error::other)??;

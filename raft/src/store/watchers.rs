@@ -82,7 +82,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_series_of_edits_is_reported_late_and_anything_else_at_once() {
         let mut watchers = Watchers::new(Channels::default());
-        let (mut view, applied) = (watchers.channels.view.subscribe(), watchers.channels.applied.subscribe());
+        let mut view = watchers.channels.view.subscribe();
+        let applied = watchers.channels.applied.subscribe();
         let mut apply = |version, only_edits| {
             watchers.store(StateView::new(Version(version), Default::default()));
             watchers.wake(Version(0), only_edits);

@@ -49,7 +49,8 @@ impl LightMember {
     /// # Errors
     /// The identity is not usable.
     pub fn new(identity: &NodeIdentity, replica: Arc<RaftCluster>) -> Result<Arc<Self>, Error> {
-        let (me, view) = (identity.node_id, replica.views());
+        let me = identity.node_id;
+        let view = replica.views();
         let dialer = Dialer::new(me, view, &*tls::client_config(identity)?, watch::Sender::default());
         Ok(Arc::new(LightMember { me, replica, dialer, last: AtomicU64::new(0), contact: Mutex::new(Instant::now()) }))
     }

@@ -95,9 +95,11 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_once_and_again_when_it_changes_or_ends() {
-        let (outages, begun) = (Outages::default(), Instant::now());
+        let outages = Outages::default();
+        let begun = Instant::now();
         let at = |millis| begun + Duration::from_millis(millis);
-        let (down, full) = (Status::unavailable("connection refused"), Status::resource_exhausted("no space"));
+        let down = Status::unavailable("connection refused");
+        let full = Status::resource_exhausted("no space");
         let mut lines = Vec::new();
         for time in (0..5000).step_by(100) {
             lines.extend(outages.failed(2, Purpose::Heartbeat, &down, at(time)));
@@ -117,7 +119,8 @@ mod tests {
 
     #[test]
     fn a_short_interruption_is_not_logged() {
-        let (outages, begun) = (Outages::default(), Instant::now());
+        let outages = Outages::default();
+        let begun = Instant::now();
         let down = Status::unavailable("connection refused");
         for time in (0..5000).step_by(500) {
             assert_eq!(outages.failed(2, Purpose::Heartbeat, &down, begun + Duration::from_millis(time)), None);

@@ -118,7 +118,8 @@ impl Node {
     pub async fn restart(self) -> Node {
         let mut node = self;
         node.stop().await;
-        let (dir, address) = (Arc::clone(&node.dir), node.address);
+        let dir = Arc::clone(&node.dir);
+        let address = node.address;
         drop(node);
         let cluster = reopen(dir.path()).await;
         let mut node = Node { dir, cluster, address, registry: prometheus::Registry::new(), listening: None };
@@ -168,7 +169,8 @@ pub fn serve(
                 () = stopping.cancelled() => break,
                 accepted = listener.accept() => accepted.unwrap().0,
             };
-            let (acceptor, cluster) = (acceptor.clone(), Arc::clone(&cluster));
+            let acceptor = acceptor.clone();
+            let cluster = Arc::clone(&cluster);
             connections.spawn(async move {
                 stream.set_nodelay(true).unwrap();
                 let Ok(tls) = acceptor.accept(stream).await else { return };

@@ -43,7 +43,8 @@ async fn receives(spare: &Node, name: &str) {
 async fn a_spare_member_reads_and_writes_through_the_loss_of_its_relays_and_the_leader() {
     logging();
     let mut nodes = with_spare_members().await;
-    let (reader, writer) = (nodes.pop().unwrap(), nodes.pop().unwrap());
+    let reader = nodes.pop().unwrap();
+    let writer = nodes.pop().unwrap();
     for name in ["a", "b", "c"] {
         write_with_retry(&writer.cluster, name).await;
         while reader.cluster.linearizable().await.is_err() {}

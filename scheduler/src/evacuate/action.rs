@@ -57,7 +57,7 @@ pub(super) fn action<T>(
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
 pub(super) fn paused(view: &ClusterState, instance: &Instance) -> Option<String> {
     if view.can_move_paused(instance) && runs_on(view, instance) {
-        let volume = view.volume_that_stops(instance, (&instance.project, &instance.spec));
+        let volume = view.volume_that_stops(instance, &instance.project, &instance.spec);
         return view.paused_migration_blocker(instance).or_else(|| volume.as_deref().map(paused_refusal));
     }
     let is_paused = |candidate: &&Instance| {
@@ -83,7 +83,7 @@ pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Requ
     if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
-    let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
+    let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
     if let Some(why) = view.cannot_move(instance, &carried, None).filter(|_| !view.group_of(instance).is_shared()) {
         return Err(why);
     }

@@ -17,7 +17,8 @@ use super::{Planner, command, runs};
 impl Planner<'_> {
     /// Returns the steps for the instances in the current batch.
     pub(super) fn execute(&self, member: &Member, order: Order) -> Vec<Command> {
-        let (mut under_way, mut waiting) = (Vec::new(), Vec::new());
+        let mut under_way = Vec::new();
+        let mut waiting = Vec::new();
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
             let next = match order.task {
                 Task::Evacuate(_) => empty(self.view, member, order, instance),
@@ -42,7 +43,7 @@ impl Planner<'_> {
             return Vec::new();
         }
         match order.task {
-            Task::Evacuate(mode) => self.leave_all(member, (order.at, mode), &under_way, &waiting),
+            Task::Evacuate(mode) => self.leave_all(member, order.at, mode, &under_way, &waiting),
             Task::Restore => waiting.into_iter().filter_map(|i| self.come_back(member, order, i)).collect(),
         }
     }
@@ -50,7 +51,8 @@ impl Planner<'_> {
     fn leave_all(
         &self,
         member: &Member,
-        (order, mode): (Timestamp, Mode),
+        order: Timestamp,
+        mode: Mode,
         under_way: &[&Instance],
         waiting: &[&Instance],
     ) -> Vec<Command> {
@@ -64,7 +66,7 @@ impl Planner<'_> {
         let (mut capacities, requests) = Capacities::new(self.view, self.liveness, &all);
         let ways = all.iter().zip(requests).map(|(instance, request)| {
             let chosen = self.destinations.of(member.id, instance.id);
-            action(self.view, instance, mode, || capacities.find((*instance, &request?), chosen))
+            action(self.view, instance, mode, || capacities.find(*instance, &request?, chosen))
         });
         let ways: Vec<Action<NodeId>> = ways.collect();
         let current_batch = all.into_iter().zip(ways).skip(earlier.len());

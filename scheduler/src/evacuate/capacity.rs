@@ -71,7 +71,7 @@ pub(super) fn ways<'a>(
     let all = instances.into_iter().zip(requests);
     all.map(|(instance, request)| {
         let planned = view.planned_member(instance);
-        (instance, action(view, instance, mode, || capacities.find((instance, &request?), planned)))
+        (instance, action(view, instance, mode, || capacities.find(instance, &request?, planned)))
     })
     .collect()
 }
@@ -101,7 +101,8 @@ impl<'a> Capacities<'a> {
     /// Why no member can take it.
     pub(super) fn find(
         &mut self,
-        (instance, request): (&Instance, &Request),
+        instance: &Instance,
+        request: &Request,
         chosen: Option<NodeId>,
     ) -> Result<NodeId, String> {
         let Capacities { board, groups } = self;

@@ -89,7 +89,7 @@ fn target_obstacle(view: &ClusterState, instance: &Instance, way: &Action<NodeId
 }
 
 fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Forecast {
-    let volume = || view.volume_that_stops(instance, (&instance.project, &instance.spec));
+    let volume = || view.volume_that_stops(instance, &instance.project, &instance.spec);
     let blocker = view.live_migration_blocker(instance).or_else(volume).filter(|_| runs(instance));
     let blocker = view.group_of(instance).is_shared().then(|| TOGETHER.to_owned()).or(blocker);
     let blocker = blocker.or_else(|| target_obstacle(view, instance, &way));

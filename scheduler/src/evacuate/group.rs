@@ -16,7 +16,8 @@ impl Planner<'_> {
         evacuation: &Evacuation,
         ordered: NodeId,
     ) -> Option<Command> {
-        let (group, returns) = (self.view.group_of(instance), evacuation.stage == Stage::Returning);
+        let group = self.view.group_of(instance);
+        let returns = evacuation.stage == Stage::Returning;
         let mut are_down = true;
         for other in group.instances.iter().filter(|other| other.id != instance.id) {
             match self.is_ready(other, evacuation.stage, ordered) {
@@ -32,7 +33,7 @@ impl Planner<'_> {
         } else if group.is_shared() {
             let (mut capacities, _) = Capacities::new(self.view, self.liveness, &group.instances);
             let chosen = self.destinations.of(ordered, instance.id);
-            match elsewhere(self.view, instance).and_then(|request| capacities.find((instance, &request), chosen)) {
+            match elsewhere(self.view, instance).and_then(|request| capacities.find(instance, &request, chosen)) {
                 Ok(to) => Some(to),
                 Err(why) => return Some(stuck(instance, evacuation, &why, self.now)),
             }

@@ -52,7 +52,8 @@ fn a_group_is_not_stopped_for_a_return_that_is_impossible() {
     let mut world = sharing([no(), no(), no()]);
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let (run, devices) = (world.get("a").run, json!(world.get("a").spec.devices));
+    let run = world.get("a").run;
+    let devices = json!(world.get("a").spec.devices);
     world.add("new", world.at("a").0, true, no(), devices);
     world.order(1, Task::Restore);
     world.work();
@@ -66,7 +67,8 @@ fn one_member_keeps_and_takes_over_a_group() {
     let plans = standbys(&world.0, &Idle, Timestamp(1));
     assert!(plans.len() == 3 && plans.iter().all(|plan| plan.nodes == [NodeId(2)].into()), "{plans:?}");
     let [a, b, c] = ["a", "b", "c"].map(|name| world.get(name));
-    let (new, old) = ((NodeId(2), 0), (NodeId(3), 600));
+    let new = (NodeId(2), 0);
+    let old = (NodeId(3), 600);
     let copies = [(a.id, vec![new, old]), (b.id, vec![new, old]), (c.id, vec![old])].into();
     assert_eq!(successors(&world.0, &Idle, &[a, b], &copies), [(a.id, Ok(old.0)), (b.id, Ok(old.0))]);
 }

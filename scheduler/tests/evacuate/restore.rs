@@ -179,7 +179,8 @@ fn an_instance_returns_after_its_pool_has_changed() {
     world.work();
     let Instance { id, target, project, name, mut spec, placement, .. } = world.get("a").clone();
     spec.devices = testing::root_disk("q");
-    let (to, plan) = (placement.owner().map(|(node, _)| node), Box::new(MovePlan { target, project, name, spec }));
+    let to = placement.owner().map(|(node, _)| node);
+    let plan = Box::new(MovePlan { target, project, name, spec });
     world.ok(Command::Instance(InstanceCommand::Move { id, to, plan, expect: None }));
     world.owners();
     world.order(1, Task::Restore);

@@ -91,14 +91,18 @@ impl World {
     /// The guest of a running instance has ended by itself, or does what was asked.
     pub(crate) fn report(&mut self, id: InstanceId, phase: Phase) {
         let instance = self.0.instances.get(&id).unwrap();
-        let (epoch, request) = (instance.placement.owner().unwrap().1, instance.run.request);
-        let (generation, at) = (Generation(1), Timestamp(self.1));
+        let epoch = instance.placement.owner().unwrap().1;
+        let request = instance.run.request;
+        let generation = Generation(1);
+        let at = Timestamp(self.1);
         let report = Report { epoch, generation, phase, made: true, request, reason: None, at };
         self.ok(Command::Instance(InstanceCommand::Report { id, report }));
     }
 
     pub(crate) fn pause(&mut self, id: InstanceId) {
-        let (intent, stop, at) = (Intent::Frozen, StopMode::default(), Timestamp(self.1));
+        let intent = Intent::Frozen;
+        let stop = StopMode::default();
+        let at = Timestamp(self.1);
         self.ok(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }));
         self.report_paused_migration(id, Some(true));
         self.report(id, Phase::Frozen);
@@ -129,7 +133,8 @@ impl World {
         let is_up = |instance: &Instance| instance.placement.owner().is_none_or(|(node, _)| self.0.online(node));
         let all: Vec<Instance> = all.into_iter().filter(is_up).collect();
         for instance in all {
-            let (id, name) = (instance.id, instance.name.as_str());
+            let id = instance.id;
+            let name = instance.name.as_str();
             let command = match &instance.placement {
                 Placement::Moving(m) if name.starts_with("lost") => {
                     InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: "no space".into() }
@@ -177,7 +182,8 @@ impl World {
                         }
                         _ => (Phase::Stopped, None),
                     };
-                    let (request, at) = (instance.run.request, Timestamp(self.1));
+                    let request = instance.run.request;
+                    let at = Timestamp(self.1);
                     let generation = Generation(1);
                     let report = Report { epoch: *epoch, generation, phase, made: true, request, reason, at };
                     InstanceCommand::Report { id, report }

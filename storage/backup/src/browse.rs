@@ -107,7 +107,9 @@ impl Browser {
     /// Returns the absolute path of a file, without `.`, `..` or links to directories.
     async fn resolve(&self, points: &[PathBuf], path: &Path) -> Result<PathBuf, FileError> {
         let reversed = |path: &[u8]| path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let (mut resolved, mut rest, mut links) = (PathBuf::from("/"), reversed(path.as_os_str().as_bytes()), 0);
+        let mut resolved = PathBuf::from("/");
+        let mut rest = reversed(path.as_os_str().as_bytes());
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             match name.as_slice() {
                 b"" | b"." => continue,

@@ -47,7 +47,8 @@ pub(crate) fn without_content(
     is_left: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
 ) -> (Vec<Command>, bool) {
-    let (mut commands, mut is_settled) = (Vec::new(), true);
+    let mut commands = Vec::new();
+    let mut is_settled = true;
     for found in state.instances.values().filter(|found| found.spec.origin == Origin::External && !found.made()) {
         let Some((owner, Epoch(1))) = found.placement.owner() else { continue };
         let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&found.spec.config);
@@ -71,7 +72,9 @@ pub(crate) fn without_content(
 }
 
 fn delete(id: InstanceId, at: Timestamp) -> Command {
-    let (intent, restart, stop) = (Intent::Deleted, false, StopMode::default());
+    let intent = Intent::Deleted;
+    let restart = false;
+    let stop = StopMode::default();
     Command::Instance(InstanceCommand::SetRun { id, intent, restart, stop, at })
 }
 
@@ -85,8 +88,12 @@ mod tests {
     #[test]
     fn only_records_whose_content_never_arrived_are_deleted() {
         let outcome = |failure: Option<&str>, is_left: bool| {
-            let (mut web, mut data) = (testing::instance("web"), testing::volume("default", "data"));
-            let (epoch, generation, phase, at) = (Epoch(1), web.generation, Phase::Failed, Timestamp(1));
+            let mut web = testing::instance("web");
+            let mut data = testing::volume("default", "data");
+            let epoch = Epoch(1);
+            let generation = web.generation;
+            let phase = Phase::Failed;
+            let at = Timestamp(1);
             (web.spec.origin, data.origin) = (Origin::External, VolumeOrigin::External);
             web.placement = Placement::On { node: NodeId(1), epoch };
             web.report = failure.map(|why| Report {

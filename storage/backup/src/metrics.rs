@@ -113,11 +113,14 @@ mod tests {
     #[test]
     fn the_age_counts_from_the_last_good_backup_or_else_from_the_creation() {
         let metrics = BackupMetrics::register(&Registry::new()).unwrap();
-        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
-        let (source, nas) = (VolumeId::from(web.id), BackupTargetName::new("nas").unwrap());
+        let mut state = ClusterState::default();
+        let mut web = testing::instance("web");
+        let source = VolumeId::from(web.id);
+        let nas = BackupTargetName::new("nas").unwrap();
         web.created_at = Timestamp(5_000_000);
         state.instances.insert(web.id, web);
-        let (key, second) = ((source, nas), |number: u64| Timestamp(number * 1_000_000));
+        let key = (source, nas);
+        let second = |number: u64| Timestamp(number * 1_000_000);
         let read =
             |newest, at: Option<u64>| Some(Contents { newest: second(newest), last_good: at.map(second), damaged: 0 });
         for (newest, good, seconds) in [

@@ -95,7 +95,8 @@ impl Sender {
         while self.cluster.linearizable().await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
-        let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut runs = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         loop {
             let view = self.cluster.view();
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
@@ -124,7 +125,8 @@ impl Sender {
 
     async fn update_metrics(&self) {
         loop {
-            let (view, begun) = (self.cluster.view(), tokio::time::Instant::now());
+            let view = self.cluster.view();
+            let begun = tokio::time::Instant::now();
             self.metrics.notify(&view, self.cluster.standing().me);
             // An update visits all instances, so it is limited to 1 % of the time.
             tokio::time::sleep((100 * begun.elapsed()).clamp(PAUSE / 20, PAUSE)).await;
@@ -180,7 +182,9 @@ impl Sender {
         }
         let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
         loop {
-            let (backup_target, at, failed) = (key.1.clone(), self.clock.now(), failed.clone());
+            let backup_target = key.1.clone();
+            let at = self.clock.now();
+            let failed = failed.clone();
             let end = BackupTargetCommand::End { backup_target, volume: key.0, id, at, failed };
             match self.cluster.propose(Command::BackupTarget(end)).await {
                 Ok(_) => break,
@@ -219,7 +223,7 @@ impl Sender {
         if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
         }
-        let sent = self.store(&backup_target, (key, id), &source, &volumes).await;
+        let sent = self.store(&backup_target, key, id, &source, &volumes).await;
         // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
         if !volumes.is_empty() && sent.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             let removed =
@@ -234,7 +238,8 @@ impl Sender {
     async fn store(
         &self,
         backup_target: &Repository,
-        (key, id): (&Key, SnapshotId),
+        key: &Key,
+        id: SnapshotId,
         source: &Source,
         volumes: &[Source],
     ) -> Result<(), Error> {
@@ -268,22 +273,24 @@ impl Sender {
     /// Opens the snapshot of a backup, and those of its storage volumes.
     async fn sources(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<(Source, Vec<Source>), Error> {
         let wanted = PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
-        let (guid, mut volumes) = (Guid::from(id), Vec::new());
+        let guid = Guid::from(id);
+        let mut volumes = Vec::new();
         let mut subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
         for (backup, listed) in wanted.volumes.iter().zip(&mut subject.volumes) {
             let series = volume_series(wanted.series, backup.volume);
             listed.id = format!("{series}.{guid}");
             let subject = (self.describe)(view, backup).ok_or_else(|| over(key))?;
-            volumes.push(self.source(view, backup, (series, guid), subject).await?);
+            volumes.push(self.source(view, backup, series, guid, subject).await?);
         }
-        Ok((self.source(view, wanted.backup, (wanted.series, guid), subject).await?, volumes))
+        Ok((self.source(view, wanted.backup, wanted.series, guid, subject).await?, volumes))
     }
 
     async fn source(
         &self,
         view: &StateView,
         backup: &Backup,
-        (series, guid): (VolumeId, Guid),
+        series: VolumeId,
+        guid: Guid,
         subject: Index,
     ) -> Result<Source, Error> {
         let volume = backup.volume;

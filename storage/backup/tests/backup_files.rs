@@ -214,7 +214,8 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     let Some(store) = store(dir.path(), module_path!()).await else { return };
     let root =
         || NewVolume::root(basalt_model::InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Block, Some(8 << 20));
-    let (from, to) = (root(), root());
+    let from = root();
+    let to = root();
     let made = store.volumes.ensure(&from, basalt_storage::Origin::Empty).await.unwrap();
     let Attached::Device { disk, state, .. } = made else { panic!("no disk") };
     let disk = std::fs::File::options().write(true).open(disk).unwrap();

@@ -47,8 +47,9 @@ async fn path(store: &Store, volume: VolumeId) -> PathBuf {
 }
 
 /// Makes a backup, checks that it restores the disk in pool `other`, and returns how many bytes it has read.
-async fn back_up((store, other): (&Store, &Store), repository: &Repository, series: VolumeId, at: u64) -> u64 {
-    let (id, progress) = (SnapshotId(Uuid::new_v4()), Progress::new());
+async fn back_up(store: &Store, other: &Store, repository: &Repository, series: VolumeId, at: u64) -> u64 {
+    let id = SnapshotId(Uuid::new_v4());
+    let progress = Progress::new();
     store.snapshots.take(series, id).await.unwrap();
     let view = store.snapshots.view(series, Point::Snapshot(id)).await.unwrap();
     let before = bytes_read();
@@ -85,9 +86,10 @@ async fn only_changed_blocks_are_read() {
     ];
     // A disk that is written in place is read completely, but only once.
     for (options, expected) in [("datacow", 0..SIZE / 2), ("nodatacow", SIZE - MIB..SIZE * 3 / 2)] {
-        let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (host, name) =
-            (StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap(), PoolName::new("tank").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let target = tempfile::tempdir().unwrap();
+        let host = StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap();
+        let name = PoolName::new("tank").unwrap();
         let config = [("size", "1GiB"), ("btrfs.mount_options", options)];
         let config = BTreeMap::from(config.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let _mounted = Mounted(host.pool_dir(&name));
@@ -102,11 +104,11 @@ async fn only_changed_blocks_are_read() {
         for (number, at) in (1..).zip((0..SIZE).step_by(1 << 20)) {
             disk.write_all_at(&vec![number; 1 << 20], at).unwrap();
         }
-        let read = back_up((&store, &store), &repository, volume.id, 0).await;
+        let read = back_up(&store, &store, &repository, volume.id, 0).await;
         assert!((SIZE..SIZE * 3 / 2).contains(&read), "{options}: the full backup has read {read} bytes");
         for (at, change) in (1..).zip(changes) {
             change(&disk);
-            let read = back_up((&store, &store), &repository, volume.id, at).await;
+            let read = back_up(&store, &store, &repository, volume.id, at).await;
             assert!(expected.contains(&read), "{options}: backup {at} has read {read} bytes");
         }
         drop(disk);
@@ -141,8 +143,10 @@ async fn only_changed_blocks_are_read_on_zfs() {
     if basalt_facility::zfs::ran_isolated() {
         return;
     }
-    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (host, name) = (StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap(), PoolName::new("tank").unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
+    let host = StorageHost::open(dir.path(), Arc::new(HostRunner)).unwrap();
+    let name = PoolName::new("tank").unwrap();
     let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
     let store = open_pool(&host, &name, PoolKind::Zfs, &config).await.unwrap();
     let plain = open_pool(&host, &PoolName::new("plain").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
@@ -152,7 +156,9 @@ async fn only_changed_blocks_are_read_on_zfs() {
     let repository = Repository::begin(Arc::new(Directory::new(target.path())), key).await.unwrap();
     let volume = NewVolume { size: Some(ZFS_SIZE), ..new_disk() };
     store.volumes.ensure(&volume, Origin::Empty).await.unwrap();
-    let (id, taken, mut seed) = (volume.id, SnapshotId(Uuid::new_v4()), 35);
+    let id = volume.id;
+    let taken = SnapshotId(Uuid::new_v4());
+    let mut seed = 35;
     let open = async || File::options().write(true).open(path(&store, id).await).unwrap();
     open().await.write_all_at(&vec![7; 32 << 20], 0).unwrap();
     let mut ever = BTreeSet::new();
@@ -165,7 +171,7 @@ async fn only_changed_blocks_are_read_on_zfs() {
         }
         let changed = scatter(&open().await, &mut seed);
         ever.extend(changed.iter().copied().filter(|_| step != "first"));
-        let read = back_up((&store, &plain), &repository, id, at).await;
+        let read = back_up(&store, &plain, &repository, id, at).await;
         // Changes pass through `zfs send`, and are read for their checksums. Those since the base backup are read again.
         // ZFS also reports earlier holes near a change, and each of them is in two pieces.
         let few = (u64::try_from(2 * changed.len() + ever.len()).unwrap() + 2 * at + 2) * PIECE;

@@ -89,7 +89,8 @@ impl Chain {
 
     /// Replaces the list atomically, and syncs it together with the directory entries of new layers.
     pub fn write(&self) -> io::Result<()> {
-        let (new, directory) = (self.directory.join(NEW_LIST), File::open(&self.directory)?);
+        let new = self.directory.join(NEW_LIST);
+        let directory = File::open(&self.directory)?;
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec(&self.layers())?)?;
         file.sync_data()?;
@@ -122,7 +123,8 @@ impl Chain {
 
     /// Whether a program of QEMU has one of these layers open for writing.
     pub fn has_writer(&self, layers: &[Layer]) -> io::Result<bool> {
-        let (typ, offset_type) = (FlockType::WriteLock, FlockOffsetType::Set);
+        let typ = FlockType::WriteLock;
+        let offset_type = FlockOffsetType::Set;
         let wanted = Flock { start: WRITE_LOCK, length: 1, pid: None, typ, offset_type };
         for layer in layers {
             if fcntl_getlk(File::open(self.path(layer))?, &wanted)?.is_some() {

@@ -106,7 +106,8 @@ impl Chain {
         let filename = |layer: &Layer| self.path(layer).to_string_lossy().into_owned();
         let frozen = |(index, layer)| self.frozen_node(index, &filename(layer), cache);
         let mut nodes: Vec<Value> = self.lower.iter().enumerate().map(frozen).collect();
-        let (below, top) = (self.lower.len(), &self.top);
+        let below = self.lower.len();
+        let top = &self.top;
         if writable {
             nodes.extend([top.file_node(&filename(top), cache), top.top_node(self.frozen_name(below), cache)]);
             (nodes, top.top_name())

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn little_space_is_reported_in_steps() {
-        let (mut growth, now) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let now = Instant::now();
         for (free, reported) in [
             (100, None),
             (99, Some(10)),
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn a_pool_that_fills_steadily_is_reported_before_it_is_full() {
-        let (mut growth, start) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let start = Instant::now();
         // 24 GiB an hour: it is full in 25 hours at first.
         let at = fill(&mut growth, start, (0..=12).map(|step| 600 - 2 * step));
         assert_eq!((growth.rate(), growth.warning()), (24 * GIB / 3600, None));
@@ -117,7 +119,8 @@ mod tests {
 
     #[test]
     fn one_large_file_is_no_growth() {
-        let (mut growth, start) = (Growth::default(), Instant::now());
+        let mut growth = Growth::default();
+        let start = Instant::now();
         let at = fill(&mut growth, start, [450; 60]);
         fill(&mut growth, at, [350; 14]);
         assert_eq!((growth.rate(), growth.warning()), (0, None));

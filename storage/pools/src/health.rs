@@ -77,7 +77,8 @@ impl PoolWatch {
     pub async fn run(self, shutdown: Shutdown) {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut watched, mut looks) = (BTreeMap::new(), FuturesUnordered::new());
+        let mut watched = BTreeMap::new();
+        let mut looks = FuturesUnordered::new();
         loop {
             // Cancelling any arm loses nothing: pending answers stay in `looks`.
             tokio::select! {
@@ -85,8 +86,9 @@ impl PoolWatch {
                 Some((name, found)) = looks.next() => end(&mut watched, &name, found),
                 _ = tick.tick() => {
                     for (name, store) in self.follow(&mut watched) {
-                        let (cluster, state_dir) = (Arc::clone(&self.cluster), self.pools.host().state_dir.clone());
-                        looks.push(async move { (name.clone(), look(&*cluster, (&name, &store), state_dir).await) });
+                        let cluster = Arc::clone(&self.cluster);
+                        let state_dir = self.pools.host().state_dir.clone();
+                        looks.push(async move { (name.clone(), look(&*cluster, &name, &store, state_dir).await) });
                     }
                 }
             }
@@ -96,7 +98,9 @@ impl PoolWatch {
 
     /// Takes over the figures of all open pools. Returns those to look at now.
     fn follow(&self, watched: &mut BTreeMap<PoolName, Watched>) -> Vec<(PoolName, Store)> {
-        let (now, open, space) = (Instant::now(), self.pools.open(), self.space.all());
+        let now = Instant::now();
+        let open = self.pools.open();
+        let space = self.space.all();
         watched.retain(|name, _| {
             let is_open = open.iter().any(|(open, _)| open == name);
             if !is_open {
@@ -144,7 +148,7 @@ impl PoolWatch {
     }
 }
 
-async fn look(cluster: &dyn Cluster, (name, store): (&PoolName, &Store), state_dir: PathBuf) -> Found {
+async fn look(cluster: &dyn Cluster, name: &PoolName, store: &Store, state_dir: PathBuf) -> Found {
     // A file that cannot be read is reported as a fault of its pool.
     let overcommitted = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
     let is_overcommitted = matches!(overcommitted, Ok(Ok(pools)) if pools.contains(name));

@@ -147,7 +147,8 @@ impl ImageCache {
                 Err(why) => reasons.push(why),
             }
         }
-        let (image, reasons) = (&image.fingerprint, reasons.join("; "));
+        let image = &image.fingerprint;
+        let reasons = reasons.join("; ");
         Err(StepError::PeerGone(format!("image {image} cannot be fetched from any member that holds it: {reasons}")))
     }
 
@@ -156,7 +157,8 @@ impl ImageCache {
         &self,
         cluster: &dyn Cluster,
         view: &StateView,
-        (pool, store): (&PoolName, &Store),
+        pool: &PoolName,
+        store: &Store,
         fingerprint: &'a Fingerprint,
     ) -> Result<Origin<'a>, StepError> {
         // Even if the pool has it: `evict` may have decided before the instance existed.
@@ -303,7 +305,8 @@ mod tests {
     fn nothing_is_removed_while_somebody_works_on_it() {
         let dir = tempfile::tempdir().unwrap();
         let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
-        let (pool, other) = (PoolName::new("fast").unwrap(), testing::fingerprint("b"));
+        let pool = PoolName::new("fast").unwrap();
+        let other = testing::fingerprint("b");
         for at_work in [None, Some(&pool)] {
             let work = image_cache.lock(&fingerprint(), at_work).try_lock_owned().unwrap();
             assert!(image_cache.idle(&fingerprint(), std::slice::from_ref(&pool)).is_none());

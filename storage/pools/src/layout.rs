@@ -71,7 +71,8 @@ pub fn attached_volumes<'a>(
 pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
     let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
-    let (size, block_size) = (possible(store, volume, volume.size()), ZFS_BLOCKSIZE.of(config));
+    let size = possible(store, volume, volume.size());
+    let block_size = ZFS_BLOCKSIZE.of(config);
     let made = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
     NewVolume { accounting: volume_accounting(volume), initial, block_size, ..made }
 }

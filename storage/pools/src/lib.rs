@@ -88,7 +88,8 @@ impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
         let (slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views) = Default::default();
-        let (copies, health) = (Copies::read(host.state_dir.join("standby-copies")), watch::channel(BTreeMap::new()).0);
+        let copies = Copies::read(host.state_dir.join("standby-copies"));
+        let health = watch::channel(BTreeMap::new()).0;
         Pools { host, slots, shared, locks, pool_locks, space, reported, transfers, snapshot_views, copies, health }
     }
 

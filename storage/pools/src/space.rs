@@ -90,7 +90,8 @@ mod tests {
     /// Heartbeats and the figures of other pools must continue.
     #[tokio::test(start_paused = true)]
     async fn a_pool_that_hangs_holds_up_nothing() {
-        let (space, shutdown) = (Arc::new(PoolSpace::default()), Shutdown::new());
+        let space = Arc::new(PoolSpace::default());
+        let shutdown = Shutdown::new();
         let rounds = Arc::new(std::sync::atomic::AtomicU64::new(0));
         let open = move || -> Vec<(String, Measured)> {
             let rounds = Arc::clone(&rounds);

@@ -65,7 +65,8 @@ impl Disk {
 
     /// Returns the one that a snapshot of the instance was taken of.
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
-        let (present, config) = (Disk::of(instance), &instance.spec.config);
+        let present = Disk::of(instance);
+        let config = &instance.spec.config;
         // Both begin with the same value. Snapshots that came with a copy have that of their source.
         let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
         if is_first { present } else { Disk(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default()) }
@@ -264,7 +265,8 @@ impl Copies {
 
     /// Replaces the file at once. Nobody takes over with a copy of unknown age, even if this host has lost its power.
     async fn write(&self, id: InstanceId, note: &Note) -> io::Result<()> {
-        let (file, next) = (self.directory.join(id.to_string()), self.directory.join(format!("{id}.next")));
+        let file = self.directory.join(id.to_string());
+        let next = self.directory.join(format!("{id}.next"));
         tokio::fs::create_dir_all(&self.directory).await?;
         tokio::fs::write(&next, serde_json::to_vec(note)?).await?;
         tokio::fs::File::open(&next).await?.sync_all().await?;
@@ -322,9 +324,11 @@ mod tests {
 
     #[test]
     fn a_note_without_its_disk_counts_but_is_not_known_to_be_current() {
-        let (dir, web) = (tempfile::tempdir().unwrap(), basalt_model::testing::instance("web"));
+        let dir = tempfile::tempdir().unwrap();
+        let web = basalt_model::testing::instance("web");
         std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();
-        let (copies, mut state) = (Copies::read(dir.path().to_owned()), ClusterState::default());
+        let copies = Copies::read(dir.path().to_owned());
+        let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
         assert!(copies.ages(&state, NodeId(2), moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
         assert_eq!(copies.at(&web), None);

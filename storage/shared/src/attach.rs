@@ -28,7 +28,8 @@ impl SharedPool {
     /// Replaces the export of a volume if that has failed for good, before a guest starts.
     pub async fn repair(&self, id: VolumeId) -> Result<(), Error> {
         let volume = self.lock(id).await;
-        let (export, is_writable) = (volume.export(), volume.manifest().is_ok_and(|manifest| manifest.is_writable()));
+        let export = volume.export();
+        let is_writable = volume.manifest().is_ok_and(|manifest| manifest.is_writable());
         if !export.is_up() || !export.has_failed(is_writable).await {
             return Ok(());
         }
@@ -60,7 +61,8 @@ impl Volume<'_> {
     }
 
     pub(crate) async fn attach(&self) -> Result<Attached, Error> {
-        let (manifest, export) = (self.manifest()?, self.export());
+        let manifest = self.manifest()?;
+        let export = self.export();
         self.pool.note_use(self.id);
         if manifest.is_disk() {
             self.unpack_files(&manifest.current).await?;
@@ -82,7 +84,8 @@ impl Volume<'_> {
     }
 
     async fn start_export(&self, manifest: &Manifest) -> Result<(), Error> {
-        let (export, image) = (self.export(), &manifest.current.image);
+        let export = self.export();
+        let image = &manifest.current.image;
         // A crash may have left parts of an earlier one.
         export.force_close().await?;
         if manifest.is_writable() {
@@ -128,14 +131,16 @@ impl Volume<'_> {
         let Some(archive) = state.files.as_ref().filter(|_| self.record().unpacked != state.files) else {
             return Ok(());
         };
-        let (bytes, directory) = (self.register().get(&archive.key()).await?, self.export().volume);
+        let bytes = self.register().get(&archive.key()).await?;
+        let directory = self.export().volume;
         let digest = self.blocking("unpack files of disk", move || files::install(&bytes, &directory)).await?;
         self.set_record(Some(Record { unpacked: state.files.clone(), digest, ..self.record() })).await
     }
 
     /// Returns the digest of the small files if they have changed since they were saved.
     pub(crate) async fn unsaved_files(&self) -> Result<Option<u64>, Error> {
-        let (record, directory) = (self.record(), self.export().volume);
+        let record = self.record();
+        let directory = self.export().volume;
         let saved = record.manifest.and_then(|manifest| manifest.current.files);
         if record.is_joined || saved.is_none() || saved != record.unpacked {
             return Ok(None);
@@ -146,10 +151,12 @@ impl Volume<'_> {
 
     pub(crate) async fn save_files(&self) -> Result<(), Error> {
         let Some(digest) = self.unsaved_files().await? else { return Ok(()) };
-        let (directory, archive) = (self.export().volume, Archive::new(self.record().epoch));
+        let directory = self.export().volume;
+        let archive = Archive::new(self.record().epoch);
         let bytes = self.blocking("pack files of disk", move || files::pack(&directory)).await?;
         self.register().put(&archive.key(), &bytes).await?;
-        let (manifest, unpacked) = (self.manifest()?, Some(archive));
+        let manifest = self.manifest()?;
+        let unpacked = Some(archive);
         let manifest = Manifest { current: State { files: unpacked.clone(), ..manifest.current }, ..manifest };
         self.commit_record(Record { manifest: Some(manifest), unpacked, digest, ..self.record() }).await
     }

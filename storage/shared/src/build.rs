@@ -96,7 +96,8 @@ impl SharedBuild {
     /// Makes the present state an empty one. `size` is that of a disk or an ISO image.
     pub(crate) async fn empty(&mut self, size: Option<u64>) -> Result<(), Error> {
         self.draft.reset().await?;
-        let (to, directory) = (self.to, self.draft.export().volume);
+        let to = self.to;
+        let directory = self.draft.export().volume;
         self.is_staged = to.content == Content::Block && size.is_none();
         match (to.content, size) {
             (Content::Block, Some(size)) => return self.draft.create(size).await,
@@ -116,9 +117,11 @@ impl SharedBuild {
             self.empty(None).await?;
         }
         let export = self.draft.export();
-        let (directory, is_mounted) = (export.volume.clone(), export.is_mounted());
+        let directory = export.volume.clone();
+        let is_mounted = export.is_mounted();
         if self.to.content != Content::Block {
-            let (content, backend) = (self.to.content, &*self.draft.scratch.pool.backend);
+            let content = self.to.content;
+            let backend = &*self.draft.scratch.pool.backend;
             let check = move || Ok(disk::check(&directory, content, ORIGIN).map(drop));
             return if is_mounted { backend.blocking("check state", check).await? } else { Ok(()) };
         }
@@ -132,7 +135,8 @@ impl SharedBuild {
     /// Gives the present state the size of the volume. A disk without one gets at least `least`.
     pub(crate) async fn fit(&mut self, least: u64, origin: &str) -> Result<(), Error> {
         self.settle().await?;
-        let (found, size) = (self.draft.size().unwrap_or_default(), self.to.size);
+        let found = self.draft.size().unwrap_or_default();
+        let size = self.to.size;
         match self.to.content {
             Content::Block => self.draft.fit(disk::new_size(found, size, least, origin)?).await,
             Content::Files => self.draft.fit(size.unwrap_or(found.max(least))).await,
@@ -142,7 +146,9 @@ impl SharedBuild {
 
     /// Makes the present state the volume.
     pub(crate) async fn install(mut self) -> Result<Attached, Error> {
-        let (current, pool, to) = (self.draft.seal().await?, self.draft.scratch.pool.clone(), self.to);
+        let current = self.draft.seal().await?;
+        let pool = self.draft.scratch.pool.clone();
+        let to = self.to;
         let volume = pool.enter(to.id, Access::Change).await?;
         let manifest = if self.refreshes {
             let old = volume.manifest()?;
@@ -151,7 +157,10 @@ impl SharedBuild {
             if !pool.has_volume(to.id) {
                 return Err(Error::not_found(format!("volume {}, which was deleted meanwhile,", to.id)));
             }
-            let (epoch, custom, content, remote) = (to.epoch, to.owner == Owner::Custom, to.content, to.layered);
+            let epoch = to.epoch;
+            let custom = to.owner == Owner::Custom;
+            let content = to.content;
+            let remote = to.layered;
             Manifest { version: Version::CURRENT, epoch, custom, content, remote, current, snapshots: self.snapshots }
         };
         volume.replace(self.draft, manifest).await

@@ -121,7 +121,8 @@ impl Backend for Ceph {
     }
 
     async fn clone_image(&self, (parent, snapshot): (&State, &str), image: &str) -> Result<u32, Error> {
-        let (from, to) = (format!("{}@{snapshot}", parent.image), format!("{}/{image}", self.settings.osd_pool));
+        let from = format!("{}@{snapshot}", parent.image);
+        let to = format!("{}/{image}", self.settings.osd_pool);
         // With format 2, the snapshot and its image can be removed while they have clones.
         let command = self.rbd(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
         self.run("clone image", command.args(self.new_image_options())).await?;

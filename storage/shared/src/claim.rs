@@ -76,7 +76,8 @@ impl SharedPool {
             }
             Entry::Manifest(_) | Entry::Client(..) | Entry::Files(_) => false,
         };
-        let (begun, mut backoff) = (Instant::now(), Backoff::new(Duration::from_millis(100), Duration::from_secs(1)));
+        let begun = Instant::now();
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         while self.register(id).keys().await?.iter().any(is_awaited) && begun.elapsed() < RELEASE_TIMEOUT {
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -108,7 +109,8 @@ impl Volume<'_> {
 
     /// Supersedes and fences all earlier holders. Returns the keys that they have left.
     pub(crate) async fn take(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
-        let (node, register) = (self.pool.member.node, self.register());
+        let node = self.pool.member.node;
+        let register = self.register();
         // First, so that the key is removed even if this member never gets further.
         self.set_record(Some(Record { epoch, ..self.record() })).await?;
         register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;

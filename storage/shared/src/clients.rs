@@ -66,7 +66,8 @@ impl Volume<'_> {
 
     /// Records the clients that have opened the image since `before`, and checks that no claim has missed them.
     pub(crate) async fn record_clients(&self, before: &[String]) -> Result<(), Error> {
-        let (epoch, backend) = (self.record().epoch, &*self.pool.backend);
+        let epoch = self.record().epoch;
+        let backend = &*self.pool.backend;
         let Fence::Blocklist(ceph) = backend.fence() else { return self.check_claim(epoch).await.map(drop) };
         let mut new = ceph.watchers(&self.manifest()?.current.image).await?;
         new.retain(|watcher| !before.contains(watcher));

@@ -63,7 +63,8 @@ impl Volume<'_> {
     }
 
     pub(crate) async fn set_record(&self, record: Option<Record>) -> Result<(), Error> {
-        let (records, id) = (Arc::clone(&self.pool.records), self.id);
+        let records = Arc::clone(&self.pool.records);
+        let id = self.id;
         self.blocking("write record", move || records.set(id, record)).await
     }
 
@@ -83,8 +84,10 @@ impl Volume<'_> {
 
     /// Replaces the manifest by that of `new`, and the record by `new`. After an error, the old manifest still counts.
     pub(crate) async fn commit_record(&self, new: Record) -> Result<(), Error> {
-        let (old, register) = (self.record(), self.register());
-        let (epoch, sequence) = (old.epoch.max(new.stamp().unwrap_or_default()), old.sequence + 1);
+        let old = self.record();
+        let register = self.register();
+        let epoch = old.epoch.max(new.stamp().unwrap_or_default());
+        let sequence = old.sequence + 1;
         let json =
             serde_json::to_vec(&new.manifest).map_err(|error| self.pool.backend.failed("commit", error.into()))?;
         self.set_record(Some(Record { epoch, sequence, is_in_doubt: true, ..old })).await?;

@@ -71,7 +71,8 @@ impl Directory {
     /// Returns the fields that `stat` prints in a format.
     async fn inspect<const N: usize>(&self, image: &str, format: &str) -> Result<[u64; N], Error> {
         // Opening a file discards the attributes that the NFS client has cached.
-        let (step, script) = ("inspect image", r#"head -c 0 "$1"; stat --format "$2" "$1""#);
+        let step = "inspect image";
+        let script = r#"head -c 0 "$1"; stat --format "$2" "$1""#;
         self.numbers(step, &self.run(step, self.script(script, &[&file(image, None), format])).await?)
     }
 

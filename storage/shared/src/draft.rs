@@ -140,7 +140,8 @@ impl Draft {
         let state = self.state()?;
         let packed = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
         if let Some((_, bytes)) = packed.filter(|_| !self.has_files) {
-            let (bytes, directory) = (bytes.clone(), self.export().volume);
+            let bytes = bytes.clone();
+            let directory = self.export().volume;
             self.backend().blocking("unpack files of disk", move || files::unpack(&bytes, &directory)).await?;
         }
         self.has_files = true;
@@ -154,7 +155,8 @@ impl Draft {
         self.export().close().await?;
         self.create(size).await?;
         self.start().await?;
-        let (file, device) = (directory.join(disk::DISK), self.export().device());
+        let file = directory.join(disk::DISK);
+        let device = self.export().device();
         let write = move || {
             disk::copy_data(&File::open(&file)?, &File::options().write(true).open(device)?, size)?;
             std::fs::remove_file(file)
@@ -177,7 +179,8 @@ impl Draft {
 
     /// Changes the size of the image. What is beyond a smaller one is lost.
     pub(crate) async fn set_size(&mut self, size: u64) -> Result<(), Error> {
-        let (state, size) = (self.state()?, disk::rounded(size));
+        let state = self.state()?;
+        let size = disk::rounded(size);
         if size != state.size {
             self.flush_and_close().await?;
             self.backend().set_image_size(&state.image, size).await?;
@@ -188,7 +191,8 @@ impl Draft {
 
     /// Gives a disk or a file system this size, and adapts its content.
     pub(crate) async fn fit(&mut self, size: u64) -> Result<(), Error> {
-        let (found, size) = (self.state()?.size, disk::rounded(size));
+        let found = self.state()?.size;
+        let size = disk::rounded(size);
         if size < found {
             return self.shrink(size).await;
         }
@@ -237,7 +241,8 @@ impl Draft {
     }
 
     pub(crate) async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<Snapshot, Error> {
-        let (state, name) = (self.seal().await?, snapshot_name(id, self.epoch));
+        let state = self.seal().await?;
+        let name = snapshot_name(id, self.epoch);
         self.backend().take_snapshot(&state.image, &name).await?;
         Ok(Snapshot { id, name, guid, begun: filesystem::now(), state })
     }

@@ -40,7 +40,8 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
 async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Duration) -> io::Result<()> {
     let base = fs::canonicalize(pool)?;
     let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
-    let (found, mapping) = (daemons(&directory)?, Mapping(&directory));
+    let found = daemons(&directory)?;
+    let mapping = Mapping(&directory);
     if (!found.is_empty() || mapping.device().is_some()) && is_mount(&volume) {
         // Without its mount point, writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;

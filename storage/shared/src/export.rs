@@ -140,7 +140,8 @@ impl Export<'_> {
 
     /// Creates an empty overlay on an image, and returns its node.
     async fn overlay(&self, state: &State) -> Result<Value, Error> {
-        let (file, mut backing) = (text(&self.directory.join("overlay")), self.backend.node(&state.image, None));
+        let file = text(&self.directory.join("overlay"));
+        let mut backing = self.backend.node(&state.image, None);
         let create = Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
         self.backend.on_host("create overlay", create).await?;
         // A former holder may still have its lock.

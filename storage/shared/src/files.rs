@@ -19,7 +19,9 @@ const TICK: Duration = Duration::from_millis(50);
 
 /// Returns the entries below a directory, parents first, with relative paths.
 fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let (mut found, mut pending, mut bytes) = (Vec::new(), vec![PathBuf::new()], 0);
+    let mut found = Vec::new();
+    let mut pending = vec![PathBuf::new()];
+    let mut bytes = 0;
     while let Some(parent) = pending.pop() {
         for entry in std::fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
@@ -47,7 +49,8 @@ fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
 
 /// Returns a number that changes with the files.
 pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
-    let (mut hasher, now) = (DefaultHasher::new(), SystemTime::now());
+    let mut hasher = DefaultHasher::new();
+    let now = SystemTime::now();
     for (path, metadata) in entries(directory)? {
         path.hash(&mut hasher);
         if !metadata.is_dir() {
@@ -62,7 +65,8 @@ pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
 pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 0)?);
     for (path, metadata) in entries(directory)? {
-        let (mut header, source) = (tar::Header::new_gnu(), directory.join(&path));
+        let mut header = tar::Header::new_gnu();
+        let source = directory.join(&path);
         header.set_metadata(&metadata);
         if metadata.is_symlink() {
             archive.append_link(&mut header, path, std::fs::read_link(source)?)?;
@@ -78,7 +82,8 @@ pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
 
 /// Follows no link: the TPM's directory belongs to an unprivileged user.
 fn read(directory: &Path, path: &Path) -> io::Result<Vec<u8>> {
-    let (file, mut content) = (basalt_storage::confined::Tree::open(directory)?.open_file(path)?, Vec::new());
+    let file = basalt_storage::confined::Tree::open(directory)?.open_file(path)?;
+    let mut content = Vec::new();
     io::Read::read_to_end(&mut io::Read::take(file, MOST_BYTES), &mut content)?;
     Ok(content)
 }

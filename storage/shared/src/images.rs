@@ -35,7 +35,8 @@ pub(crate) fn fingerprints(images: &[String]) -> BTreeSet<Fingerprint> {
 
 pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) -> Result<(), Error> {
     // In this order, a copy that another member makes meanwhile is not removed while it is registered.
-    let (images, register) = (backend.images().await?, register_of(backend, fingerprint));
+    let images = backend.images().await?;
+    let register = register_of(backend, fingerprint);
     register.destroy().await?;
     for image in images.iter().filter(|image| image_epoch(&register.object, image).is_some()) {
         backend.remove_image(image).await?;
@@ -59,7 +60,8 @@ fn space_for(directory: &Path) -> io::Result<u64> {
 
 impl SharedPool {
     pub(crate) async fn clone_image(&self, fingerprint: &Fingerprint, draft: &mut Draft) -> Result<(), Error> {
-        let (register, origin) = (register_of(&*self.backend, fingerprint), format!("image {fingerprint}"));
+        let register = register_of(&*self.backend, fingerprint);
+        let origin = format!("image {fingerprint}");
         let keys = register.keys().await?;
         let cloned = match register.manifest(&keys).await? {
             Some(manifest) => {
@@ -77,7 +79,8 @@ impl SharedPool {
 
     /// Unpacks an image on the host, where its size and kind are found, and writes it into a draft.
     async fn unpack(&self, object: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
-        let (backend, staging) = (&*self.backend, Scratch::new(self));
+        let backend = &*self.backend;
+        let staging = Scratch::new(self);
         let into = staging.export().volume;
         empty_directory(backend, &into).await?;
         let limits = Limits { bytes: reserve::spare(&into).await?, ..Limits::default() };
@@ -116,7 +119,8 @@ impl Images for SharedPool {
                 return Ok(());
             }
             draft.offer(&register, vec![&current]).await?;
-            let (epoch, content) = (Epoch::default(), draft.content);
+            let epoch = Epoch::default();
+            let content = draft.content;
             let manifest = Manifest {
                 version: Version::CURRENT,
                 epoch,

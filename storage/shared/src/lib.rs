@@ -114,7 +114,8 @@ pub struct SharedPool {
 impl SharedPool {
     /// Opens a pool, and creates it if it does not exist.
     pub async fn open(host: &StorageHost, settings: Settings, member: Member) -> Result<Arc<Self>, Error> {
-        let (backend, directory) = (settings.backend(host), host.pool_dir(&settings.name));
+        let backend = settings.backend(host);
+        let directory = host.pool_dir(&settings.name);
         let records =
             Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
         // A member that has mounted another export must not begin a second pool there.
@@ -168,7 +169,8 @@ impl SharedPool {
 ///
 /// Every member does so, and one may be late. The empty OSD pool or directory therefore stays: it may be in use again by then.
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
-    let (backend, directory) = (settings.backend(host), host.pool_dir(&settings.name));
+    let backend = settings.backend(host);
+    let directory = host.pool_dir(&settings.name);
     let busy = |why: &str| Error::Busy { what: backend.place().into(), why: why.into() };
     let records = Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
     if !records.all().is_empty() {

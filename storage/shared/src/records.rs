@@ -41,7 +41,8 @@ impl Record {
     pub(crate) fn found(&self, id: VolumeId) -> FoundVolume {
         let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.custom);
         let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
-        let (epoch, complete) = (self.stamp().unwrap_or_default(), self.manifest.is_some());
+        let epoch = self.stamp().unwrap_or_default();
+        let complete = self.manifest.is_some();
         FoundVolume { id, owner, epoch, bytes_used: None, complete }
     }
 }
@@ -80,7 +81,8 @@ impl Records {
 
     /// Writes or removes a record, first on the disk. Blocks.
     pub(crate) fn set(&self, id: VolumeId, record: Option<Record>) -> io::Result<()> {
-        let (directory, name) = (Tree::open(&self.directory)?, format!("{id}.json"));
+        let directory = Tree::open(&self.directory)?;
+        let name = format!("{id}.json");
         match &record {
             Some(record) => directory.replace(name, &serde_json::to_vec(record)?, 0o600)?,
             None => ignore_missing(directory.remove(name))?,

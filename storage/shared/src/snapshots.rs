@@ -38,10 +38,12 @@ impl Volume<'_> {
     }
 
     async fn view(&self, point: Point) -> Result<TreeView, Error> {
-        let (manifest, backend) = (self.manifest()?, &*self.pool.backend);
+        let manifest = self.manifest()?;
+        let backend = &*self.pool.backend;
         if point == Point::Now && !manifest.is_disk() {
             let directory = self.attach().await?.volume().to_owned();
-            let (root, held) = (directory.join(ROOTFS), directory.clone());
+            let root = directory.join(ROOTFS);
+            let held = directory.clone();
             // An open directory keeps the file system mounted.
             let held = backend.blocking("view volume", move || File::open(held)).await?;
             let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
@@ -64,12 +66,14 @@ impl SharedPool {
         snapshot: Option<&Snapshot>,
     ) -> Result<TreeView, Error> {
         let scratch = Scratch::new(self);
-        let (export, name) = (scratch.export(), snapshot.map(|snapshot| snapshot.name.as_str()));
+        let export = scratch.export();
+        let name = snapshot.map(|snapshot| snapshot.name.as_str());
         // Only the file system of a snapshot is certain to have an empty journal.
         let replays = snapshot.is_none() && state.files.is_none();
         export.start(if replays { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) }).await?;
         export.publish()?;
-        let (directory, device) = (export.volume.clone(), export.device());
+        let directory = export.volume.clone();
+        let device = export.device();
         let Some(archive) = &state.files else {
             export.mount(replays).await?;
             let root = directory.join(ROOTFS);
@@ -77,7 +81,8 @@ impl SharedPool {
             let view = TreeView::new(directory, map, Some(Box::new(scratch)));
             return Ok(view.begun_at(snapshot.map(|snapshot| snapshot.begun)));
         };
-        let (bytes, into) = (self.register(id).get(&archive.key()).await?, directory.clone());
+        let bytes = self.register(id).get(&archive.key()).await?;
+        let into = directory.clone();
         self.backend.blocking("unpack files of disk", move || files::unpack(&bytes, &into)).await?;
         Ok(TreeView::new(directory, None, Some(Box::new(scratch))).with_device(device))
     }
@@ -86,7 +91,8 @@ impl SharedPool {
 #[async_trait]
 impl Snapshots for SharedPool {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        let (volume, begun) = (self.enter(id, Access::Change).await?, filesystem::now());
+        let volume = self.enter(id, Access::Change).await?;
+        let begun = filesystem::now();
         if volume.manifest()?.snapshot(snapshot).is_ok() {
             return Ok(());
         }

@@ -38,10 +38,8 @@ impl SharedPool {
         let keys = register.keys().await?;
         let Some(manifest) = register.manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
-        let (snapshots, view) = (
-            manifest.snapshots.iter().map(|taken| taken.id).collect(),
-            self.view_state(id, &manifest.current, None).await,
-        );
+        let snapshots = manifest.snapshots.iter().map(|taken| taken.id).collect();
+        let view = self.view_state(id, &manifest.current, None).await;
         Ok(Some(Stored { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }
 }

@@ -32,7 +32,9 @@ impl SharedPool {
 impl Volume<'_> {
     /// Grows a disk in place, even under a running guest.
     async fn grow_disk(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
-        let (backend, export, image) = (&*self.pool.backend, self.export(), &manifest.current.image);
+        let backend = &*self.pool.backend;
+        let export = self.export();
+        let image = &manifest.current.image;
         self.pool.check_space().await?;
         self.check_claim(self.record().epoch).await?;
         if !manifest.remote {
@@ -139,7 +141,8 @@ impl Volumes for SharedPool {
         let is_new = |size: &u64| found.content == Content::Iso || disk::rounded(*size) != found.current.size;
         let Some(size) = size.filter(is_new) else { return Ok(()) };
         let volume = self.enter(id, Access::Change).await?;
-        let (manifest, rounded) = (volume.manifest()?, disk::rounded(size));
+        let manifest = volume.manifest()?;
+        let rounded = disk::rounded(size);
         match manifest.content {
             Content::Iso => disk::grow(volume.attach().await?.volume(), size),
             Content::Block if rounded < manifest.current.size => Err(disk::cannot_shrink(manifest.current.size, size)),

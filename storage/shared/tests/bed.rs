@@ -31,12 +31,15 @@ impl Hosts {
     }
 
     pub(crate) fn host(&self, node: u64) -> Host {
-        let (state_dir, runner) = (self.directory.path().join(format!("node {node}")), Arc::new(Failing::default()));
+        let state_dir = self.directory.path().join(format!("node {node}"));
+        let runner = Arc::new(Failing::default());
         let member = MemberName::new(format!("n{node}")).unwrap();
         let storage = StorageHost { state_dir, runner: runner.clone(), member, engine: None };
-        let (script, conf) = (Arc::new(Script::default()), self.conf.clone());
+        let script = Arc::new(Script::default());
+        let conf = self.conf.clone();
         // All members share one kernel, in which a mapping would outlive the test's Ceph.
-        let (custodian, may_map) = (script.clone(), false);
+        let custodian = script.clone();
+        let may_map = false;
         let member = Member { cluster: Uuid::from_u128(1), node: NodeId(node), custodian, conf, may_map };
         Host { storage, member, kind: self.kind, config: self.config.clone(), script, runner }
     }
@@ -177,7 +180,8 @@ impl Failing {
 #[async_trait]
 impl CommandRunner for Failing {
     async fn run(&self, invocation: Invocation) -> Result<CommandOutput, ExecError> {
-        let (left, program) = (self.0.fetch_sub(1, Ordering::SeqCst), invocation.program.clone());
+        let left = self.0.fetch_sub(1, Ordering::SeqCst);
+        let program = invocation.program.clone();
         let output = if left >= 0 { Some(HostRunner.run(invocation).await) } else { None };
         output.filter(|_| left > 0).unwrap_or(Err(ExecError::Io { program, source: std::io::Error::other("killed") }))
     }
@@ -216,7 +220,8 @@ pub(crate) fn read(disk: &Path) -> String {
 
 /// A disk with `one` in a snapshot, and `two` now.
 pub(crate) async fn held_disk(host: &Host, store: &Store) -> (VolumeId, SnapshotId) {
-    let (id, snapshot) = (id(), SnapshotId(Uuid::new_v4()));
+    let id = id();
+    let snapshot = SnapshotId(Uuid::new_v4());
     store.volumes.ensure(&NewVolume::custom(id, Epoch(1), Content::Block, Some(8 << 20)), Origin::Empty).await.unwrap();
     host.set(id, Custody::Hold(Epoch(1)));
     write(&disk(store, id).await, b"one").unwrap();

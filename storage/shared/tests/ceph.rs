@@ -25,7 +25,8 @@ impl Bed {
 
     /// Returns once the manager reports the capacity.
     fn with_manager() -> Self {
-        let (bed, begun) = (Self::of(Ceph::start_with_manager), std::time::Instant::now());
+        let bed = Self::of(Ceph::start_with_manager);
+        let begun = std::time::Instant::now();
         while !bed.ceph.run("ceph df --format=json").contains("\"name\":\"p\"") {
             assert!(begun.elapsed().as_secs() < 120, "the manager reports nothing");
             std::thread::sleep(std::time::Duration::from_secs(1));

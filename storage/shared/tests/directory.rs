@@ -65,8 +65,10 @@ async fn interrupted_builds() {
 async fn the_next_holder_waits_for_the_lock_and_the_former_one_changes_nothing() {
     require!(missing_exports());
     let bed = Bed::new();
-    let (a, b) = (bed.host(1), bed.host(2));
-    let (old, new) = (a.open().await, b.open().await);
+    let a = bed.host(1);
+    let b = bed.host(2);
+    let old = a.open().await;
+    let new = b.open().await;
     let (id, snapshot) = held_disk(&a, &old).await;
     let stale = disk(&old, id).await;
     assert_eq!(new.volumes.list().await.unwrap(), [], "it finds nothing that it does not hold");
@@ -100,7 +102,8 @@ async fn a_claim_is_completed_after_a_crash_at_any_step() {
     let (id, _) = held_disk(&hosts[0], &hosts[0].open().await).await;
     let mut expected = *b"two";
     for step in 0.. {
-        let (old, new) = (&hosts[step % 2], &hosts[(step + 1) % 2]);
+        let old = &hosts[step % 2];
+        let new = &hosts[(step + 1) % 2];
         signal(&old.daemon(id), "KILL");
         old.set(id, Custody::None);
         new.set(id, Custody::Hold(Epoch(step as u64 + 2)));
@@ -125,7 +128,8 @@ async fn a_claim_is_completed_after_a_crash_at_any_step() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_system_that_a_container_has_is_not_mounted_a_second_time() {
     require!(missing_exports());
-    let (bed, id) = (Bed::new(), id());
+    let bed = Bed::new();
+    let id = id();
     let store = bed.host(1).open().await;
     let root = make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap().path;
     let container = bed.hosts.directory.path().join("container");
@@ -141,7 +145,9 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     require!(missing_exports());
     let bed = Bed::new();
     let refusal = async |host: Host| chain(&host.try_open().await.unwrap_err());
-    let (host, mut stranger, id) = (bed.host(1), bed.host(2), id());
+    let host = bed.host(1);
+    let mut stranger = bed.host(2);
+    let id = id();
     let store = host.open().await;
     stranger.member.cluster = Uuid::from_u128(2);
     stranger.remove().await.unwrap();
@@ -179,7 +185,8 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_pool_recovers_when_snapshots_are_removed_and_guests_restart() {
     require!(missing_exports());
-    let (source, id) = (tempfile::tempdir().unwrap(), id());
+    let source = tempfile::tempdir().unwrap();
+    let id = id();
     let on_host = |script: &str| {
         let status = std::process::Command::new("sh").args(["-ec", script]).current_dir(source.path()).status();
         assert!(status.unwrap().success(), "{script}");

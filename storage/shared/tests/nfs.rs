@@ -20,8 +20,10 @@ fn run(script: &str) {
 async fn the_pending_write_of_a_killed_writer_is_refused_after_a_takeover() {
     require!(std::env::var_os("BASALT_EMULATED_HOST").is_none().then(|| "not an emulated host".to_owned()));
     let hosts = Hosts::new(PoolKind::Shared, &[], None);
-    let (a, b) = (hosts.host(1).with(&[("source", "/mnt/remote")]), hosts.host(2).with(&[("source", "/mnt/nfs")]));
-    let (old, new) = (a.open().await, b.open().await);
+    let a = hosts.host(1).with(&[("source", "/mnt/remote")]);
+    let b = hosts.host(2).with(&[("source", "/mnt/nfs")]);
+    let old = a.open().await;
+    let new = b.open().await;
     let (id, _) = held_disk(&a, &old).await;
     let stale = disk(&old, id).await;
 

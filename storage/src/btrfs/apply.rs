@@ -52,7 +52,8 @@ struct Changes {
 
 impl Changes {
     fn make(&mut self, command: Command<'_>) -> io::Result<()> {
-        let (path, tree) = (self.allowed(command.path(Attribute::Path)?)?, &self.tree);
+        let path = self.allowed(command.path(Attribute::Path)?)?;
+        let tree = &self.tree;
         match command.kind {
             Kind::Write => return write(self.file(path)?, command),
             Kind::Flags => Ok(()),
@@ -108,7 +109,8 @@ impl Changes {
 
     /// Data that another file has, or had.
     fn clone_range(&mut self, path: &Path, command: Command<'_>) -> io::Result<()> {
-        let (name, source) = (command.uuid(Attribute::CloneUuid)?, command.path(Attribute::ClonePath)?);
+        let name = command.uuid(Attribute::CloneUuid)?;
+        let source = command.path(Attribute::ClonePath)?;
         let from = match &self.before {
             _ if name == self.head.state => self.tree.open_file(source)?,
             Some(before) if Some(name) == self.head.parent => before.open_file(source)?,
@@ -120,7 +122,8 @@ impl Changes {
 
 /// Writes data. Zeros become a hole: that is how version 1 sends one, and how older kernels do in any version.
 pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
-    let (at, data) = (command.number(Attribute::Offset)?, command.value(Attribute::Data)?);
+    let at = command.number(Attribute::Offset)?;
+    let data = command.value(Attribute::Data)?;
     if !sparse::is_zero(data) {
         return sparse::write_data(file, at, data);
     }
@@ -140,7 +143,8 @@ pub fn punch(file: &File, command: Command<'_>) -> io::Result<()> {
 
 /// Copies a part of a file: both share it where the file system can do that.
 pub fn share(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
-    let (mut read_at, mut write_at) = (command.number(Attribute::CloneOffset)?, command.number(Attribute::Offset)?);
+    let mut read_at = command.number(Attribute::CloneOffset)?;
+    let mut write_at = command.number(Attribute::Offset)?;
     let mut left = command.number(Attribute::CloneLength)?;
     while left > 0 {
         let want = usize::try_from(left).unwrap_or(usize::MAX).min(1 << 30);
@@ -226,8 +230,11 @@ mod tests {
             std::fs::write(directory.join("old"), "what was there").unwrap();
         }
         let number = |number: u64| number.to_le_bytes();
-        let (none, three, four) = (number(0), number(3), number(4));
-        let (owner, mode) = (number(7), number(0o4711));
+        let none = number(0);
+        let three = number(3);
+        let four = number(4);
+        let owner = number(7);
+        let mode = number(0o4711);
         let steps: [Step<'_>; 14] = [
             (C::Unlink, &[(A::Path, b"old")]),
             (C::Directory, &[(A::Path, b"d")]),
@@ -285,7 +292,8 @@ mod tests {
         symlink(&canary, directory.join("folder")).unwrap();
         symlink(canary.join("f"), directory.join("file")).unwrap();
         symlink("/dev/null", directory.join("device")).unwrap();
-        let (none, absolute) = (0u64.to_le_bytes(), canary.join("f"));
+        let none = 0u64.to_le_bytes();
+        let absolute = canary.join("f");
         let absolute = absolute.as_os_str().as_encoded_bytes();
         for path in [&b"folder/f"[..], b"file", b"device", b"../canary/f", b"folder/../f", absolute] {
             let write: [(A, &[u8]); 3] = [(A::Path, path), (A::Offset, &none), (A::Data, b"changed")];

@@ -200,7 +200,8 @@ impl Setup {
             Source::Directory(_) => return Ok(()),
             Source::File { path, size, own } => (path, *size, *own),
         };
-        let (new, parent) = (unfinished(path), path.parent().unwrap_or(path));
+        let new = unfinished(path);
+        let parent = path.parent().unwrap_or(path);
         let made = if own { make_directory(parent, 0o700) } else { Ok(()) };
         made.and_then(|()| loop_file::make(&new, size)).map_err(|error| self.io("make file", error))?;
         if let Err(error) = self.run("make file system", mkfs(&new)).await {

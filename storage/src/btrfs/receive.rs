@@ -91,7 +91,8 @@ impl BtrfsBuild {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
         let attached = self.build.state(head.parent.is_some(), None).await?;
-        let (trees, directory) = (self.trees.clone(), attached.volume().to_owned());
+        let trees = self.trees.clone();
+        let directory = attached.volume().to_owned();
         let receive = move || Receiver::new(&trees, &directory).and_then(|receiver| receiver.run(head, &mut stream));
         spawn_blocking("receive volume", receive).await?.map_err(|error| refused(&self.place, error))?;
         match attached.root() {
@@ -147,7 +148,8 @@ impl<'a> Receiver<'a> {
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
         self.apply(self.volume, true, head, stream)?;
-        let (mut number, mut read_only) = (known.len(), Vec::new());
+        let mut number = known.len();
+        let mut read_only = Vec::new();
         while let Some((frame, head)) = stream.begin_inner()? {
             let inner = match (known.remove(&frame.path), head.parent) {
                 (Some(inner), Some(_)) => inner,
@@ -197,7 +199,8 @@ impl<'a> Receiver<'a> {
         let found = pool.below(call::subvolume(File::open(self.volume)?)?.id)?;
         let paths = found.iter().map(|nested| path_in(self.volume, &pool.holder(nested)?, nested));
         let paths = paths.collect::<io::Result<Vec<_>>>()?;
-        let (inner, mut places) = (File::open(self.staging.join("inner"))?, HashMap::new());
+        let inner = File::open(self.staging.join("inner"))?;
+        let mut places = HashMap::new();
         for (number, (nested, path)) in found.iter().zip(paths).enumerate() {
             for id in [nested.parent, nested.id] {
                 pool.unlock(id)?;

@@ -73,7 +73,8 @@ impl BtrfsStreams {
 
     /// Prepares a snapshot for sending: copies of its subvolumes in `directory`, that of the volume first.
     async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, directory: PathBuf) -> Result<Vec<Part>, Error> {
-        let (guid, view) = (self.guid(id, snapshot).await?, self.store.view(id, Point::Snapshot(snapshot)).await?);
+        let guid = self.guid(id, snapshot).await?;
+        let view = self.store.view(id, Point::Snapshot(snapshot)).await?;
         if view.shifted().is_some() {
             let why = "its owner IDs are shifted and would be transferred that way";
             return Err(Error::unsupported(format!("snapshot {snapshot} as a btrfs stream"), why));
@@ -86,7 +87,8 @@ impl BtrfsStreams {
     /// Sends the parts, each as the changes to its earlier state if there is one.
     async fn send_parts(
         &self,
-        (parts, earlier): (&[Part], &[Part]),
+        parts: &[Part],
+        earlier: &[Part],
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -145,7 +147,7 @@ impl Native for BtrfsStreams {
             None => Vec::new(),
         };
         let parts = self.prepare(id, point, directory.path.join("state")).await?;
-        let sent = self.send_parts((&parts, &earlier), out, progress).await;
+        let sent = self.send_parts(&parts, &earlier, out, progress).await;
         drop(directory);
         self.store.remove_unused().await?;
         sent
@@ -168,7 +170,9 @@ impl Native for BtrfsStreams {
 /// Copies the subvolumes of a state to a new directory, and names them for streams.
 fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<Part>> {
     std::fs::create_dir(directory)?;
-    let (pool, holder, source) = (trees.pool()?, File::open(directory)?, File::open(view.volume())?);
+    let pool = trees.pool()?;
+    let holder = File::open(directory)?;
+    let source = File::open(view.volume())?;
     let top = call::subvolume(&source)?.id;
     let mut parts = Vec::new();
     let mut add = |source: File, frame: Frame| -> io::Result<()> {

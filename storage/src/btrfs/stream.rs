@@ -104,7 +104,8 @@ impl<R: Read> Stream<R> {
 
     /// After the end mark: the subvolume that follows, with the beginning of its stream.
     pub(super) fn begin_inner(&mut self) -> io::Result<Option<(Frame, Head)>> {
-        let (mut magic, mut head) = ([0; FRAME.len()], [0; 3]);
+        let mut magic = [0; FRAME.len()];
+        let mut head = [0; 3];
         if self.input.read(&mut magic[..1])? == 0 {
             return Ok(None);
         }

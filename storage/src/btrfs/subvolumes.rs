@@ -78,7 +78,9 @@ pub(super) struct Nested {
 impl Pool {
     /// All subvolumes below one, each after the one that holds it.
     pub(super) fn below(&self, top: u64) -> io::Result<Vec<Nested>> {
-        let (mut found, mut next, mut parent) = (Vec::new(), 0, top);
+        let mut found = Vec::new();
+        let mut next = 0;
+        let mut parent = top;
         loop {
             let items = call::items(&self.directory, SUBVOLUMES, parent, NAMED_IN, 0..=u64::MAX)?;
             found.extend(items.iter().filter_map(|item| read_reference(parent, item)));
@@ -186,7 +188,9 @@ impl Trees for Subvolumes {
     }
 
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], _: &mut dyn FnMut(u64)) -> io::Result<()> {
-        let (pool, source, (parent, name)) = (self.pool()?, File::open(from)?, parts(to)?);
+        let pool = self.pool()?;
+        let source = File::open(from)?;
+        let (parent, name) = parts(to)?;
         let top = call::subvolume(&source)?.id;
         let below = pool.below(top)?;
         if below.len() > MAX_SUBVOLUMES {
@@ -199,7 +203,8 @@ impl Trees for Subvolumes {
         let copy = call::subvolume(File::open(to)?)?.id;
         // It has the original's limit and may be full, which would leave no space for what is added now.
         pool.set_limit(copy, Limit::default())?;
-        let (mut copies, mut read_only) = (HashMap::from([(top, copy)]), Vec::new());
+        let mut copies = HashMap::from([(top, copy)]);
+        let mut read_only = Vec::new();
         for nested in below {
             // One that has gone has taken those in it along.
             let Some(parent) = copies.get(&nested.parent) else { continue };
@@ -253,7 +258,8 @@ impl Trees for Subvolumes {
 
 /// Reads an item that names a subvolume: the directory that holds it, a number, and its name after the length.
 fn read_reference(parent: u64, item: &call::Item) -> Option<Nested> {
-    let (directory, content) = (call::number(&item.content, 0)?, &item.content);
+    let directory = call::number(&item.content, 0)?;
+    let content = &item.content;
     let length = u16::from_le_bytes(*content.get(16..)?.first_chunk()?);
     let name = content.get(18..18 + usize::from(length))?.to_vec();
     Some(Nested { id: item.offset, parent, directory, name: OsString::from_vec(name) })

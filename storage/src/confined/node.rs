@@ -90,7 +90,8 @@ impl Node {
 
     /// Changes owner and group. The kernel then clears the set-uid bits and capabilities of a file.
     pub fn chown(&self, uid: u32, gid: u32) -> io::Result<()> {
-        let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+        let uid = Uid::from_raw(uid);
+        let gid = Gid::from_raw(gid);
         Ok(fs::chownat(&self.fd, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?)
     }
 

@@ -8,7 +8,8 @@ fn copies_everything() {
         return basalt_facility::skip(module_path!(), "owners can only be set by root");
     }
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     std::fs::create_dir_all(from.join("d/e")).unwrap();
     std::fs::create_dir(&to).unwrap();
     std::fs::write(from.join("d/su"), b"su").unwrap();

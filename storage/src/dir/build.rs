@@ -102,7 +102,7 @@ impl Build for DirBuild {
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         let to = self.to;
-        self.change("keep state", move |inner, staged| inner.keep(staged, &to, (id, guid))).await
+        self.change("keep state", move |inner, staged| inner.keep(staged, &to, id, guid)).await
     }
 
     fn last_snapshot(&self) -> Option<PathBuf> {
@@ -157,7 +157,7 @@ impl Inner {
         let in_place = to.idle && point == Point::Now;
         if layered {
             if !(in_place && self.unwrap_into(to.id, &staged.volume())?) {
-                self.copy_layers((to.id, point), &staged.volume(), false, &mut |_| {})?;
+                self.copy_layers(to.id, point, &staged.volume(), false, &mut |_| {})?;
             }
             return Ok(staged);
         }
@@ -184,7 +184,7 @@ impl Inner {
     }
 
     /// Makes the present state a snapshot. It is copied only if it is needed once more.
-    fn keep(&self, staged: &mut StagedVolume, to: &NewVolume, (id, guid): (SnapshotId, Guid)) -> Result<(), Error> {
+    fn keep(&self, staged: &mut StagedVolume, to: &NewVolume, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         let target = staged.snapshot(id);
         let exists = |path: &Path| path.try_exists().map_err(|error| self.failed("look for snapshot", error));
         let is_taken = staged.refreshes.is_some() && self.snapshots_of(to.id)?.iter().any(|taken| taken.snapshot == id);
@@ -199,7 +199,8 @@ impl Inner {
             }
         }
         staged.number += 1;
-        let (number, begun) = (staged.number, Some(filesystem::now()));
+        let number = staged.number;
+        let begun = Some(filesystem::now());
         let stamp = SnapshotStamp { volume: to.id, snapshot: id, number, guid: Some(guid), begun, layered: false };
         self.stamp_snapshot(&target, stamp)?;
         staged.present = Some(target);

@@ -142,7 +142,7 @@ impl Draft for DirDraft {
         let progress = progress.clone();
         let copy = move |inner: &Inner, cancellation: &Cancellation| {
             let mut content = |place: &Path| files.move_to(inner, place).map(|()| false);
-            let copied = inner.copy_with((id, &selection), &to, &progress, cancellation, &mut content);
+            let copied = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut content);
             drop(files);
             inner.remove_unused();
             copied

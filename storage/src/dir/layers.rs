@@ -64,7 +64,8 @@ impl Inner {
 
     /// Fills a new directory with a volume whose lowest layer is the disk of an image.
     pub(super) fn clone_image(&self, directory: &Path, volume: &NewVolume, fp: &Fingerprint) -> Result<(), Error> {
-        let (image, origin) = (self.image(fp), format!("image {fp}"));
+        let image = self.image(fp);
+        let origin = format!("image {fp}");
         let base = Layer::new(Format::Raw, disk::check(&image, Content::Block, &origin)?);
         let size = disk::new_size(base.size, volume.size, disk::DEFAULT_SIZE, &origin)?;
         let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top: base };
@@ -84,7 +85,8 @@ impl Inner {
             if found.nlink() > 1 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has a second name"));
             }
-            let (aside, files) = (self.temp_path(), directory.join(FILES));
+            let aside = self.temp_path();
+            let files = directory.join(FILES);
             std::fs::rename(directory, &aside)?;
             make_layout(directory).and_then(|()| std::fs::rename(&aside, &files)).inspect_err(|_| {
                 self.remove_temp(&aside);
@@ -124,7 +126,8 @@ impl Inner {
     /// is at one moment, even if its guest runs.
     pub(super) fn copy_layers(
         &self,
-        (id, point): (VolumeId, Point),
+        id: VolumeId,
+        point: Point,
         to: &Path,
         layered: bool,
         copied: &mut dyn FnMut(u64),
@@ -132,7 +135,8 @@ impl Inner {
         if point == Point::Now {
             self.shorten_chain(id)?;
         }
-        let (held, from) = (self.chain_locks.lock(id), self.stored(id, point)?.directory);
+        let held = self.chain_locks.lock(id);
+        let from = self.stored(id, point)?.directory;
         let chain = if point == Point::Now { self.freeze(id)? } else { self.chain(&from)? };
         let failed = |error| self.failed("copy volume", error);
         if layered {
@@ -158,7 +162,8 @@ impl Inner {
         if self.chain(&self.volume(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
             self.merge_layers(id);
         }
-        let (_held, directory) = (self.chain_locks.lock(id), self.stored(id, point)?.directory);
+        let _held = self.chain_locks.lock(id);
+        let directory = self.stored(id, point)?.directory;
         let mut chain = self.chain(&directory)?;
         // The metadata of an open layer is partly in QEMU's memory. Otherwise nothing is written, as the pool may be full.
         if is_written(&chain)? {
@@ -171,7 +176,8 @@ impl Inner {
 
     /// Grows a disk by a larger top layer, which takes effect atomically.
     pub(super) fn grow_layers(&self, id: VolumeId, size: u64) -> Result<(), Error> {
-        let (_held, size) = (self.chain_locks.lock(id), disk::rounded(size));
+        let _held = self.chain_locks.lock(id);
+        let size = disk::rounded(size);
         let chain = self.chain(&self.volume(id))?;
         if size <= chain.top.size {
             return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink(chain.top.size, size)) };
@@ -228,7 +234,8 @@ impl Inner {
 
     /// Creates the empty file of a chain's top layer.
     fn create_top(&self, chain: &Chain) -> Result<(), Error> {
-        let (path, step) = (chain.path(&chain.top), "create layer");
+        let path = chain.path(&chain.top);
+        let step = "create layer";
         // The program keeps the mode of an existing file.
         let file = create(&path).map_err(|error| self.failed(step, error))?;
         let command = Invocation::new("qemu-img")

@@ -91,7 +91,8 @@ impl Inner {
     pub(super) fn recover_exchanges(&self) -> Result<(), Error> {
         for name in self.names("instances")? {
             let Some(id) = name.strip_suffix(ASIDE).and_then(|id| id.strip_suffix('.')?.parse().ok()) else { continue };
-            let (place, aside) = (self.volume(id), self.volume(id).with_extension(ASIDE));
+            let place = self.volume(id);
+            let aside = self.volume(id).with_extension(ASIDE);
             match self.stamp(id)? {
                 Some(_) => self.discard(&aside, "remove replaced volume")?,
                 None => {

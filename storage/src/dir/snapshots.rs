@@ -91,7 +91,8 @@ impl Snapshots for DirStore {
 impl Inner {
     /// Directory of a volume's snapshots.
     fn snapshots(&self, id: VolumeId) -> Result<PathBuf, Error> {
-        let (stamp, all) = (self.stamp(id)?, self.base.join("snapshots"));
+        let stamp = self.stamp(id)?;
+        let all = self.base.join("snapshots");
         let directory = all.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots()));
         if let Some(arrived) = stamp.and_then(|stamp| stamp.arrived()) {
             gather(&all.join(arrived), &directory).map_err(|error| self.failed("gather snapshots", error))?;
@@ -135,7 +136,7 @@ impl Inner {
     }
 
     fn take(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<(), Error> {
-        self.take_with(id, snapshot, cancellation, &mut |to| self.copy_state((id, Point::Now), to, true, &mut |_| {}))
+        self.take_with(id, snapshot, cancellation, &mut |to| self.copy_state(id, Point::Now, to, true, &mut |_| {}))
     }
 
     /// Takes a snapshot whose `content` is put into a new directory. That returns whether it has layers.
@@ -156,7 +157,8 @@ impl Inner {
         let target = directory.join(snapshot.to_string());
         self.discard(&target, "remove incomplete snapshot")?;
         let number = all.last().map_or(1, |stamp| stamp.number + 1);
-        let (temp, begun) = (self.temp_path(), Some(filesystem::now()));
+        let temp = self.temp_path();
+        let begun = Some(filesystem::now());
         let taken = content(&temp).and_then(|layered| {
             let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun, layered };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
@@ -169,7 +171,7 @@ impl Inner {
     fn restore(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<Attached, Error> {
         let stamp = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let temp = self.temp_path();
-        let copied = self.copy_state((id, Point::Snapshot(snapshot)), &temp, stamp.layered, &mut |_| {});
+        let copied = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
         let restored = copied.and_then(|layered| {
             if layered {
                 self.add_top(&temp, None, "the snapshot")?;
@@ -190,13 +192,14 @@ impl Inner {
     /// it `may_share` them; otherwise it is raw. Returns whether it has layers.
     pub(super) fn copy_state(
         &self,
-        (id, point): (VolumeId, Point),
+        id: VolumeId,
+        point: Point,
         to: &Path,
         may_share: bool,
         copied: &mut dyn FnMut(u64),
     ) -> Result<bool, Error> {
         match self.stored(id, point)? {
-            Stored { layered: true, .. } => self.copy_layers((id, point), to, may_share, copied).map(|()| may_share),
+            Stored { layered: true, .. } => self.copy_layers(id, point, to, may_share, copied).map(|()| may_share),
             Stored { layered: false, directory } => self.duplicate(&directory, to, copied).map(|()| false),
         }
     }

@@ -271,7 +271,8 @@ impl Inner {
         if let Some(attached) = self.existing_or_clean(volume)? {
             return Ok(attached);
         }
-        let (stamp, temp) = (self.new_stamp(volume)?, self.temp_path());
+        let stamp = self.new_stamp(volume)?;
+        let temp = self.temp_path();
         let made = self.fill(&temp, volume, image).and_then(|()| {
             stamp.write(&temp).map_err(|error| self.failed("stamp volume", error))?;
             // After the last file, as the content may leave no space for it.
@@ -292,7 +293,8 @@ impl Inner {
     }
 
     fn fill(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
-        let (trees, failed) = (&self.abilities.trees, |error| self.failed("fill volume", error));
+        let trees = &self.abilities.trees;
+        let failed = |error| self.failed("fill volume", error);
         let Some(fp) = image else {
             trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(failed)?;
             if volume.content == Content::Files {
@@ -347,7 +349,8 @@ pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
     if volume.content != Content::Files {
         return disk::create(directory, volume.content);
     }
-    let (root, Initial { uid, gid, mode }) = (directory.join(ROOTFS), volume.initial);
+    let root = directory.join(ROOTFS);
+    let Initial { uid, gid, mode } = volume.initial;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
     // The last: a change of the owner can clear bits.

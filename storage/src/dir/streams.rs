@@ -20,12 +20,14 @@ impl Streams for DirStore {
         to: &NewVolume,
         progress: &Progress,
     ) -> Result<Attached, Error> {
-        let (selection, to, progress) = (selection.clone(), *to, progress.clone());
+        let selection = selection.clone();
+        let to = *to;
+        let progress = progress.clone();
         self.cancellable("copy volume", move |inner, cancellation| {
             let mut content = |place: &Path| {
-                inner.copy_state((from, selection.point), place, to.layered, &mut |bytes| progress.add(bytes))
+                inner.copy_state(from, selection.point, place, to.layered, &mut |bytes| progress.add(bytes))
             };
-            inner.copy_with((from, &selection), &to, &progress, cancellation, &mut content)
+            inner.copy_with(from, &selection, &to, &progress, cancellation, &mut content)
         })
         .await
     }
@@ -71,7 +73,8 @@ impl Inner {
     /// has layers.
     pub(super) fn copy_with(
         &self,
-        (from, selection): (VolumeId, &Selection),
+        from: VolumeId,
+        selection: &Selection,
         to: &NewVolume,
         progress: &Progress,
         cancellation: &Cancellation,
@@ -88,8 +91,9 @@ impl Inner {
         let mut copied = |bytes| progress.add(bytes);
         let mut fill = || {
             for (number, (old, new)) in (1..).zip(&selection.snapshots) {
-                let (source, target) = (self.stored(from, Point::Snapshot(*old))?.directory, staged.snapshot(*new));
-                let layered = self.copy_state((from, Point::Snapshot(*old)), &target, to.layered, &mut copied)?;
+                let source = self.stored(from, Point::Snapshot(*old))?.directory;
+                let target = staged.snapshot(*new);
+                let layered = self.copy_state(from, Point::Snapshot(*old), &target, to.layered, &mut copied)?;
                 let found = SnapshotStamp::read(&source).map_err(|error| self.failed("read stamp", error))?;
                 let guid = Some(found.map_or((*old).into(), |stamp| stamp.guid()));
                 let begun = found.and_then(|stamp| stamp.begun);

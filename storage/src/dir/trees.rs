@@ -48,7 +48,8 @@ pub(crate) trait Trees: Debug + Send + Sync {
 
 /// Bytes that the files and directories of a tree take, with what they share with others.
 pub(super) fn allocated(path: &Path) -> io::Result<u64> {
-    let (mut bytes, mut seen) = (0u64, HashSet::new());
+    let mut bytes = 0u64;
+    let mut seen = HashSet::new();
     let mut add = |_: &Path, node: &Node, visit: Visit| {
         let found = node.attributes();
         let counted = found.links < 2 || found.kind == NodeKind::Dir || seen.insert(found.identity);

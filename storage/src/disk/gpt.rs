@@ -77,7 +77,8 @@ pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
     let last = size / SECTOR - 1;
     let Some(header) = Header::read(sector).filter(|header| header.u64_at(BACKUP_LBA) < last) else { return Ok(()) };
     let Some(bytes) = header.table() else { return Ok(()) };
-    let (from, to) = (header.u64_at(TABLE_LBA), last.saturating_sub(bytes.div_ceil(SECTOR)));
+    let from = header.u64_at(TABLE_LBA);
+    let to = last.saturating_sub(bytes.div_ceil(SECTOR));
     // Never overwrite the range that the table declares usable, whatever its fields say.
     if to <= header.u64_at(LAST_USABLE) || from.checked_mul(SECTOR).is_none_or(|from| from > size.saturating_sub(bytes))
     {
@@ -144,10 +145,12 @@ mod tests {
         for sectors in [8192, 8192, 8193] {
             disk.set_len(sectors * SECTOR).unwrap();
             extend(&disk, sectors * SECTOR).unwrap();
-            let (first, second) = (read(&disk, 1).unwrap(), read(&disk, sectors - 1).unwrap());
+            let first = read(&disk, 1).unwrap();
+            let second = read(&disk, sectors - 1).unwrap();
             assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE)], [sectors - 1, sectors - 34]);
             assert_eq!([second.u64_at(OWN_LBA), second.u64_at(BACKUP_LBA)], [sectors - 1, 1]);
-            let (mut one, mut two) = ([0; 64], [0; 64]);
+            let mut one = [0; 64];
+            let mut two = [0; 64];
             disk.read_exact_at(&mut one, first.u64_at(TABLE_LBA) * SECTOR).unwrap();
             disk.read_exact_at(&mut two, second.u64_at(TABLE_LBA) * SECTOR).unwrap();
             assert_eq!((one, one[0]), (two, 7));

@@ -54,7 +54,8 @@ impl FakeBuild {
 
     /// Puts the volume into place.
     pub(super) fn install(&self, state: &mut State) -> Result<Attached, Error> {
-        let (id, store) = (self.to.id, &self.store);
+        let id = self.to.id;
+        let store = &self.store;
         disk::fit(&self.present(), self.to.content, self.to.size, 0, ORIGIN)?;
         let mut volume = Volume::new(&self.to);
         if self.refreshes {

@@ -62,7 +62,8 @@ impl Snapshots for FakeStore {
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         let state = self.enter("restore")?;
-        let (source, directory) = (self.directory_at(&state, id, Point::Snapshot(snapshot))?, self.path(id));
+        let source = self.directory_at(&state, id, Point::Snapshot(snapshot))?;
+        let directory = self.path(id);
         duplicate(&source, &directory)?;
         self.attach(id)
     }

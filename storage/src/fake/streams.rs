@@ -23,8 +23,8 @@ impl Streams for FakeStore {
         }
         let mut build = FakeBuild::new(self, to, false);
         for (old, new) in &selection.snapshots {
-            let (directory, guid) =
-                (self.directory_at(&state, from, Point::Snapshot(*old))?, self.guid(&state, from, *old)?);
+            let directory = self.directory_at(&state, from, Point::Snapshot(*old))?;
+            let guid = self.guid(&state, from, *old)?;
             build.add(&directory, (*new, guid))?;
         }
         duplicate(&self.directory_at(&state, from, selection.point)?, &build.present())?;

@@ -45,7 +45,8 @@ pub struct Entry {
 impl Entry {
     /// A member of ours.
     pub fn new(path: Vec<u8>, kind: Kind) -> Self {
-        let (link, xattrs) = (Vec::new(), Vec::new());
+        let link = Vec::new();
+        let xattrs = Vec::new();
         Entry { path, kind, link, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
     }
 }
@@ -178,7 +179,8 @@ impl<W: Write> Archive<W> {
 fn header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header> {
     let mut header = Header::new_ustar();
     let old = header.as_old_mut();
-    let (path, link) = (&path[..path.len().min(NAME)], &entry.link[..entry.link.len().min(NAME)]);
+    let path = &path[..path.len().min(NAME)];
+    let link = &entry.link[..entry.link.len().min(NAME)];
     old.name[..path.len()].copy_from_slice(path);
     old.linkname[..link.len()].copy_from_slice(link);
     old.linkflag = [kind];

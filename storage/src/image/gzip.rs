@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn zeros_may_follow_but_nothing_else() {
-        let (first, empty, second) = (member("one "), member(""), member("two"));
+        let first = member("one ");
+        let empty = member("");
+        let second = member("two");
         assert_eq!(read(&[&first, &empty, &second]).unwrap(), "one two");
         assert_eq!(read(&[&first, &second, &[0; 10240]]).unwrap(), "one two");
         assert!(read(&[&first, &[0; 100], b"something else"]).is_err());

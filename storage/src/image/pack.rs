@@ -138,7 +138,8 @@ pub fn dense(size: u64) -> Layout {
 
 /// The layout of a file that may have holes.
 pub fn sparse(file: &File, size: u64) -> io::Result<Layout> {
-    let (mut runs, mut at) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut at = 0;
     while let Some((start, end)) = next_data(file, at, size)? {
         runs.push((start, end));
         at = end;

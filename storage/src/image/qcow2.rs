@@ -253,7 +253,9 @@ mod tests {
     async fn images_are_not_blamed_for_the_host() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let fault = async |status: i32, stderr: &str| {
-            let (program, args, status) = ("prlimit".into(), Vec::new(), ExitStatus::from_raw(status));
+            let program = "prlimit".into();
+            let args = Vec::new();
+            let status = ExitStatus::from_raw(status);
             let error = ExecError::Failed { program, args, status, stderr: stderr.into() };
             fault_of(file.path(), "unpack disk", error).await.kind()
         };

@@ -89,7 +89,9 @@ pub(super) fn read(
 pub(super) fn whole(files: &ImageFiles, limits: &Limits) -> Result<Found, Error> {
     let part = if files.rootfs.is_some() { Part::Metadata } else { Part::Unified };
     let mut rules = Rules::new(*limits, packed(files)?);
-    let (mut found, mut kind, mut rooted) = (None, None, false);
+    let mut found = None;
+    let mut kind = None;
+    let mut rooted = false;
     read(&files.metadata, part, &mut rules, &Progress::new(), &mut |action, member, data| {
         rooted |= action.path().is_some_and(|path| path.starts_with(super::rules::ROOTFS));
         match action {

@@ -160,7 +160,8 @@ impl<R: Read> TarReader<R> {
     /// The next header. Zeros mark the end, unless another archive was appended (`tar -A`, `cat`). Anything else behind
     /// them means nothing.
     fn header(&mut self) -> io::Result<Option<Header>> {
-        let (mut header, mut ended) = (Header::new_old(), false);
+        let mut header = Header::new_old();
+        let mut ended = false;
         while self.block(header.as_mut_bytes())? {
             if header.as_bytes().iter().all(|byte| *byte == 0) {
                 ended = true;
@@ -301,7 +302,8 @@ fn device(header: &Header) -> Option<(NodeKind, u64)> {
         b'4' => NodeKind::BlockDevice,
         _ => return None,
     };
-    let (major, minor) = (header.device_major().ok()??, header.device_minor().ok()??);
+    let major = header.device_major().ok()??;
+    let minor = header.device_minor().ok()??;
     Some((kind, rustix::fs::makedev(major, minor)))
 }
 

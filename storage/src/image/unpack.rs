@@ -36,8 +36,11 @@ pub async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Erro
 }
 
 async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
-    let (files, into) = (job.files.clone(), job.into.to_owned());
-    let (place, limits, progress) = (job.place.to_owned(), job.limits, job.progress.clone());
+    let files = job.files.clone();
+    let into = job.into.to_owned();
+    let place = job.place.to_owned();
+    let limits = job.limits;
+    let progress = job.progress.clone();
     let tarballs = move || {
         progress.set_total(scan::packed(&files)?);
         let rules = Rules::new(limits, scan::packed(&files)?);
@@ -321,7 +324,8 @@ impl<'a> Unpacker<'a> {
         member: &Member,
         set: &mut dyn FnMut(&OsStr, &[u8]) -> io::Result<()>,
     ) -> Result<u32, Error> {
-        let (is_wanted, mut mode) = (self.fidelity.xattr, member.mode);
+        let is_wanted = self.fidelity.xattr;
+        let mut mode = member.mode;
         if self.has_default_acls {
             self.context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
         }
@@ -398,7 +402,8 @@ impl<'a> Unpacker<'a> {
 
 /// Whether a device node gives a guest nothing: a deleted file in a layer of an overlay, or what every `/dev` has.
 pub fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
-    let (major, minor) = (fs::major(number), fs::minor(number));
+    let major = fs::major(number);
+    let minor = fs::minor(number);
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))
 }
 

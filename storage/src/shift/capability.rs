@@ -17,7 +17,8 @@ pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Vec<u8> {
         (V3, 24) => word(20).unwrap_or(0),
         _ => return value.to_vec(),
     };
-    let (root, flags) = (id(root), magic & !VERSION_MASK);
+    let root = id(root);
+    let flags = magic & !VERSION_MASK;
     let mut out = (if root == 0 { V2 } else { V3 } | flags).to_le_bytes().to_vec();
     out.extend_from_slice(&value[4..20]);
     if root != 0 {

@@ -50,7 +50,8 @@ pub async fn translate(root: &Path, ids: &Ids) -> Result<(), Error> {
     if *ids == Ids::default() {
         return Ok(());
     }
-    let (root, ids) = (root.to_owned(), ids.clone());
+    let root = root.to_owned();
+    let ids = ids.clone();
     let work = move || {
         let walk = || {
             Tree::open(&root)?.walk::<io::Error>(&mut |_, node, visit| match visit {
@@ -66,7 +67,8 @@ pub async fn translate(root: &Path, ids: &Ids) -> Result<(), Error> {
 /// A change of the owner clears set-uid bits and capabilities, so these are set again.
 fn entry(node: &Node, ids: &Ids) -> io::Result<()> {
     let found = node.attributes();
-    let (uid, gid) = (ids.user(found.uid), ids.group(found.gid));
+    let uid = ids.user(found.uid);
+    let gid = ids.group(found.gid);
     if (uid, gid) == (found.uid, found.gid) {
         return Ok(());
     }

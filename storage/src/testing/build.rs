@@ -38,7 +38,9 @@ pub(super) async fn is_invisible(store: &Store, id: VolumeId) {
 }
 
 async fn states(store: &Store) {
-    let (to, names, guid) = (new_files(id(), Epoch(4), None), [new_snapshot(), new_snapshot()], foreign());
+    let to = new_files(id(), Epoch(4), None);
+    let names = [new_snapshot(), new_snapshot()];
+    let guid = foreign();
     let mut build = begin(store, &to, None).await;
     let root = root_of(build.state(false, None).await);
     assert!(is_empty(&root.path));
@@ -69,7 +71,8 @@ async fn states(store: &Store) {
 
 /// One state can be several snapshots, and the volume as well. Before the first one, the volume is empty.
 async fn unfilled_states(store: &Store) {
-    let (to, names) = (new_files(id(), Epoch(1), None), [new_snapshot(), new_snapshot()]);
+    let to = new_files(id(), Epoch(1), None);
+    let names = [new_snapshot(), new_snapshot()];
     let mut build = begin(store, &to, None).await;
     write(&root_of(build.state(true, None).await), "a");
     for name in names {
@@ -129,7 +132,8 @@ async fn refreshes(store: &Store) {
         drop(build);
         is_untouched(store, id, taken).await;
     }
-    let (name, guid) = (new_snapshot(), foreign());
+    let name = new_snapshot();
+    let guid = foreign();
     let mut build = begin(store, &to, Some(taken[0])).await;
     let root = root_of(build.state(true, None).await);
     assert_eq!(read(&root.path), "a: only-a", "it starts from the base");
@@ -148,7 +152,8 @@ async fn refreshes(store: &Store) {
     let root = root_of(begin(store, &to, Some(name)).await.finish().await);
     assert_eq!(read(&root.path), "c: only-a only-c");
     // Nothing in common with the volume: it keeps its snapshots all the same.
-    let (last, mut build) = (new_snapshot(), begin(store, &to, Some(taken[1])).await);
+    let last = new_snapshot();
+    let mut build = begin(store, &to, Some(taken[1])).await;
     let root = root_of(build.state(false, None).await);
     assert!(is_empty(&root.path));
     write(&root, "e");
@@ -201,7 +206,8 @@ async fn refusals(store: &Store) {
 
 async fn copies_keep_guids(store: &Store) {
     let (from, taken) = origin(store).await;
-    let (first, second) = (new_files(id(), Epoch(1), None), new_files(id(), Epoch(1), None));
+    let first = new_files(id(), Epoch(1), None);
+    let second = new_files(id(), Epoch(1), None);
     let names = [new_snapshot(), new_snapshot()];
     let guids = [(names[0], taken[0].into()), (names[1], taken[1].into())];
     for (from, olds, to) in [(from, taken, first), (first.id, names, second)] {

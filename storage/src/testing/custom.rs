@@ -81,7 +81,9 @@ async fn iso_images(store: &Store) {
     assert_eq!(kind(store.volumes.resize(volume.id, Some(1 << 30), Accounting::default()).await), ErrorKind::Invalid);
     ok(store.snapshots.take(volume.id, taken).await);
     assert!(read(store.snapshots.restore(volume.id, taken).await) == content);
-    let (copy, received, progress) = (new(Some(LENGTH as u64)), new(None), Progress::new());
+    let copy = new(Some(LENGTH as u64));
+    let received = new(None);
+    let progress = Progress::new();
     let selection = Selection::of(Point::Snapshot(taken));
     assert!(read(store.streams.copy(volume.id, &selection, &copy, &progress).await) == content);
     let states = ok(send(store, volume.id, &selection).await);

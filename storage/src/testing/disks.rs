@@ -63,7 +63,8 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 async fn sizes(subject: &Subject) {
-    let (volumes, volume) = (&subject.store.volumes, new_disk(None));
+    let volumes = &subject.store.volumes;
+    let volume = new_disk(None);
     let disk = Disk::of(volumes.ensure(&volume, Origin::Empty).await);
     assert_eq!(disk.size, 10 * GIB, "the default");
     assert_eq!(crate::disk::length(&disk.disk).expect("the disk exists"), disk.size);
@@ -86,7 +87,9 @@ async fn sizes(subject: &Subject) {
 }
 
 async fn restores(subject: &Subject) {
-    let (store, volume, taken) = (&subject.store, new_disk(Some(GIB)), [new_snapshot(), new_snapshot()]);
+    let store = &subject.store;
+    let volume = new_disk(Some(GIB));
+    let taken = [new_snapshot(), new_snapshot()];
     let disk = Disk::of(store.volumes.ensure(&volume, Origin::Empty).await);
     for (snapshot, text) in taken.iter().zip(["a", "b"]) {
         disk.write(text);
@@ -104,7 +107,9 @@ async fn restores(subject: &Subject) {
 
 /// A disk with `a` in a snapshot, and `b` now.
 async fn origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
-    let (store, volume, snapshot) = (&subject.store, new_disk(Some(size)), new_snapshot());
+    let store = &subject.store;
+    let volume = new_disk(Some(size));
+    let snapshot = new_snapshot();
     let disk = Disk::of(store.volumes.ensure(&volume, Origin::Empty).await);
     disk.write("a");
     ok(store.snapshots.take(volume.id, snapshot).await);
@@ -113,7 +118,8 @@ async fn origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
 }
 
 async fn copies(subject: &Subject) {
-    let (store, progress) = (&subject.store, Progress::new());
+    let store = &subject.store;
+    let progress = Progress::new();
     let (from, snapshot) = origin(subject, GIB).await;
     for (size, expect) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
         let to = new_disk(size);
@@ -157,11 +163,15 @@ async fn transfers(subject: &Subject) {
 
 /// Streams in the pool's native format contain the disk and the engine's files.
 async fn native_streams(subject: &Subject) {
-    let (store, progress) = (&subject.store, Progress::new());
+    let store = &subject.store;
+    let progress = Progress::new();
     let Some(native) = &store.native else { return };
-    let ((from, first), second) = (origin(subject, 64 << 20).await, new_snapshot());
+    let (from, first) = origin(subject, 64 << 20).await;
+    let second = new_snapshot();
     ok(store.snapshots.take(from.id, second).await);
-    let (to, names, mut streams) = (new_disk(None), [new_snapshot(), new_snapshot()], [Vec::new(), Vec::new()]);
+    let to = new_disk(None);
+    let names = [new_snapshot(), new_snapshot()];
+    let mut streams = [Vec::new(), Vec::new()];
     ok(native.send(from.id, (None, first), &mut streams[0], &progress).await);
     ok(native.send(from.id, (Some(first), second), &mut streams[1], &progress).await);
     let mut build = ok(native.build(&to, None).await);
@@ -178,7 +188,9 @@ async fn native_streams(subject: &Subject) {
 
 /// A disk that is built has the size of each state in its snapshot.
 async fn states(subject: &Subject) {
-    let (store, names, to) = (&subject.store, [new_snapshot(), new_snapshot()], new_disk(None));
+    let store = &subject.store;
+    let names = [new_snapshot(), new_snapshot()];
+    let to = new_disk(None);
     let mut build = begin(store, &to, None).await;
     for (name, text, size) in [(names[0], "a", 128 << 20), (names[1], "b", 64 << 20)] {
         let disk = Disk::of(build.state(true, Some(size)).await);

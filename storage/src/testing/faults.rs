@@ -18,7 +18,8 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
     for steps in 0..=STEPS {
         let store = ok(open().await);
         let (old, taken) = origin(&store).await;
-        let (new, kept) = (new_files(id(), Epoch(1), None), new_snapshot());
+        let new = new_files(id(), Epoch(1), None);
+        let kept = new_snapshot();
         for (to, base) in [(new, None), (new_files(old, Epoch(1), None), Some(taken[0]))] {
             let mut build = begin(&store, &to, base).await;
             advance(&mut *build, kept, steps).await;
@@ -49,7 +50,10 @@ const LEFT: u64 = 3 << 20;
 /// it took. The pool is small and empty, and `dir` is outside of it.
 pub async fn full_pool(store: &Store, dir: &Path) {
     let (fp, files) = ok(import(dir, &archive_with(&noise(LARGE))).await);
-    let (from, taken, ballast, progress) = (id(), new_snapshot(), id(), Progress::new());
+    let from = id();
+    let taken = new_snapshot();
+    let ballast = id();
+    let progress = Progress::new();
     let root = ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
     std::fs::write(root.path.join("large"), noise(LARGE)).expect("there is space at first");
     write(&root, "a");
@@ -66,7 +70,8 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     assert_eq!(ok(store.snapshots.list(from).await), [taken]);
     lacks_space(store, store.images.ensure(&fp, &files, &progress).await).await;
     ok(store.images.destroy(&fp).await);
-    let (copy, received) = (new_files(id(), Epoch(1), None), new_files(id(), Epoch(1), None));
+    let copy = new_files(id(), Epoch(1), None);
+    let received = new_files(id(), Epoch(1), None);
     let failed = lacks_space(store, store.streams.copy(from, &now, &copy, &progress).await).await;
     is_gone_if(failed, store, copy.id).await;
     let failed = lacks_space(store, receive(store, &received, &states).await).await;

@@ -10,15 +10,18 @@ use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
 pub(super) async fn suite(subject: &Subject) {
-    let (store, progress) = (&subject.store, Progress::new());
+    let store = &subject.store;
+    let progress = Progress::new();
     let Some(native) = &store.native else { return };
     let (from, taken) = origin(store).await;
-    let (mut whole, mut changes) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut changes = Vec::new();
     ok(native.send(from, (None, taken[0]), &mut whole, &progress).await);
     ok(native.send(from, (Some(taken[0]), taken[1]), &mut changes, &progress).await);
     assert_eq!(progress.get().0, (whole.len() + changes.len()) as u64, "bytes are counted");
 
-    let (to, names) = (new_files(id(), Epoch(3), None), [new_snapshot(), new_snapshot()]);
+    let to = new_files(id(), Epoch(3), None);
+    let names = [new_snapshot(), new_snapshot()];
     // A stream that is cut off, and changes to a state that is not there.
     for mut bad in [&whole[..whole.len() / 2], &changes[..]] {
         let mut build = ok(native.build(&to, None).await);
@@ -55,7 +58,7 @@ pub(super) async fn suite(subject: &Subject) {
     let guids = [(names[0], taken[0].into()), (names[1], taken[1].into())];
     assert_eq!(ok(store.snapshots.guids(to.id).await), guids);
     check_snapshots(store, to.id, names).await;
-    follows(store, &**native, (&whole, &changes), taken).await;
+    follows(store, &**native, &whole, &changes, taken).await;
     others_come_and_go(store, &**native).await;
     for id in [from, to.id] {
         ok(store.volumes.destroy(id).await);
@@ -63,8 +66,9 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 /// A volume that follows another one keeps its last state until all of the next one has come.
-async fn follows(store: &Store, native: &dyn Native, (whole, changes): (&[u8], &[u8]), taken: [SnapshotId; 2]) {
-    let (to, progress) = (NewVolume { follows: true, ..new_files(id(), Epoch(3), None) }, Progress::new());
+async fn follows(store: &Store, native: &dyn Native, whole: &[u8], changes: &[u8], taken: [SnapshotId; 2]) {
+    let to = NewVolume { follows: true, ..new_files(id(), Epoch(3), None) };
+    let progress = Progress::new();
     let mut build = ok(native.build(&to, None).await);
     ok(build.receive(taken[0], taken[0].into(), &mut &*whole, &progress).await);
     ok(build.finish().await);
@@ -83,7 +87,8 @@ async fn follows(store: &Store, native: &dyn Native, (whole, changes): (&[u8], &
 
 /// While a snapshot is sent, which may take days, another one is taken, and one removed.
 async fn others_come_and_go(store: &Store, native: &dyn Native) {
-    let (from, taken) = (id(), [new_snapshot(), new_snapshot(), new_snapshot()]);
+    let from = id();
+    let taken = [new_snapshot(), new_snapshot(), new_snapshot()];
     let root = ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
     // More than pipes hold.
     let content = noise(4 << 20);

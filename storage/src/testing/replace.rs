@@ -9,9 +9,12 @@ use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) async fn suite(subject: &Subject) {
-    let (store, streams, progress) = (&subject.store, &subject.store.streams, Progress::new());
+    let store = &subject.store;
+    let streams = &subject.store.streams;
+    let progress = Progress::new();
     let (from, taken) = origin(store).await;
-    let (id, own) = (id(), new_snapshot());
+    let id = id();
+    let own = new_snapshot();
     let root = ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
     write(&root, "old");
     ok(store.snapshots.take(id, own).await);

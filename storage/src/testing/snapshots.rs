@@ -38,7 +38,9 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 async fn missing_objects(subject: &Subject) {
-    let (snapshots, id, snapshot) = (&subject.store.snapshots, id(), new_snapshot());
+    let snapshots = &subject.store.snapshots;
+    let id = id();
+    let snapshot = new_snapshot();
     assert_eq!(kind(snapshots.take(id, snapshot).await), ErrorKind::NotFound);
     assert!(ok(snapshots.list(id).await).is_empty());
     assert_eq!(kind(snapshots.view(id, Point::Now).await), ErrorKind::NotFound);
@@ -58,7 +60,9 @@ async fn missing_objects(subject: &Subject) {
 }
 
 async fn restores(subject: &Subject) {
-    let (store, snapshots, id) = (&subject.store, &subject.store.snapshots, id());
+    let store = &subject.store;
+    let snapshots = &subject.store.snapshots;
+    let id = id();
     let size = subject.quotas.then_some(64 << 20);
     let root = ok(make_files(store, id, Epoch(3), Origin::Empty, size).await);
     let taken = [new_snapshot(), new_snapshot(), new_snapshot()];
@@ -124,8 +128,8 @@ async fn views(subject: &Subject, id: VolumeId, first: SnapshotId) {
     let snapshots = &subject.store.snapshots;
     let now = ok(snapshots.view(id, Point::Now).await);
     assert_eq!(read(&now.root()), "now: only-a only-b only-c only-now");
-    let (one, two) =
-        (ok(snapshots.view(id, Point::Snapshot(first)).await), ok(snapshots.view(id, Point::Snapshot(first)).await));
+    let one = ok(snapshots.view(id, Point::Snapshot(first)).await);
+    let two = ok(snapshots.view(id, Point::Snapshot(first)).await);
     assert_eq!(read(&one.root()), "a: only-a");
     assert!(one.root().starts_with(one.volume()));
     drop(one);
@@ -135,7 +139,10 @@ async fn views(subject: &Subject, id: VolumeId, first: SnapshotId) {
 }
 
 async fn image_volumes(subject: &Subject) {
-    let (store, snapshots, (fp, files), id) = (&subject.store, &subject.store.snapshots, &subject.image, id());
+    let store = &subject.store;
+    let snapshots = &subject.store.snapshots;
+    let (fp, files) = &subject.image;
+    let id = id();
     ok(store.images.ensure(fp, files, &crate::Progress::new()).await);
     let root = ok(make_files(store, id, Epoch(1), Origin::Image(fp), None).await);
     let taken = [new_snapshot(), new_snapshot()];

@@ -13,7 +13,8 @@ pub(super) const NOW: &str = "now: only-a only-b only-now";
 
 /// A volume with two snapshots, `a` and `b`, and a change after them.
 pub(super) async fn origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
-    let (id, taken) = (id(), [new_snapshot(), new_snapshot()]);
+    let id = id();
+    let taken = [new_snapshot(), new_snapshot()];
     let root = ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
     for (snapshot, text) in taken.iter().zip(["a", "b"]) {
         write(&root, text);
@@ -37,7 +38,8 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 async fn copies(subject: &Subject) {
-    let (store, streams) = (&subject.store, &subject.store.streams);
+    let store = &subject.store;
+    let streams = &subject.store.streams;
     let (from, taken) = origin(store).await;
     for (point, expect) in
         [(Point::Now, NOW), (Point::Snapshot(taken[0]), "a: only-a"), (Point::Snapshot(taken[1]), "b: only-a only-b")]
@@ -66,15 +68,18 @@ async fn copies(subject: &Subject) {
 }
 
 async fn with_snapshots(subject: &Subject) {
-    let (store, streams) = (&subject.store, &subject.store.streams);
+    let store = &subject.store;
+    let streams = &subject.store.streams;
     let (from, taken) = origin(store).await;
-    let (to, names) = (new(1), [new_snapshot(), new_snapshot()]);
+    let to = new(1);
+    let names = [new_snapshot(), new_snapshot()];
     let selection = Selection { point: Point::Now, snapshots: taken.into_iter().zip(names).collect() };
     let root = root_of(streams.copy(from, &selection, &to, &Progress::new()).await);
     assert_eq!(read(&root.path), NOW);
     check_snapshots(store, to.id, names).await;
     // A copy of the copy, which outlives both.
-    let (third, only) = (new(1), new_snapshot());
+    let third = new(1);
+    let only = new_snapshot();
     let selection = Selection { point: Point::Snapshot(names[0]), snapshots: vec![(names[1], only)] };
     let root = root_of(streams.copy(to.id, &selection, &third, &Progress::new()).await);
     assert_eq!(read(&root.path), "a: only-a");
@@ -96,7 +101,8 @@ pub(super) async fn check_snapshots(store: &Store, id: VolumeId, names: [Snapsho
 }
 
 async fn copies_outlive(subject: &Subject) {
-    let (store, streams) = (&subject.store, &subject.store.streams);
+    let store = &subject.store;
+    let streams = &subject.store.streams;
     let (from, taken) = origin(store).await;
     let copies = [new(1), new(1), new(1)];
     for (to, point) in copies.iter().zip([Point::Now, Point::Snapshot(taken[0]), Point::Snapshot(taken[0])]) {
@@ -120,9 +126,11 @@ async fn copies_outlive(subject: &Subject) {
 }
 
 async fn refusals(subject: &Subject) {
-    let (store, streams) = (&subject.store, &subject.store.streams);
+    let store = &subject.store;
+    let streams = &subject.store.streams;
     let (from, taken) = origin(store).await;
-    let (to, none) = (new(1), new_snapshot());
+    let to = new(1);
+    let none = new_snapshot();
     let missing = Selection { point: Point::Now, snapshots: vec![(taken[0], new_snapshot()), (none, new_snapshot())] };
     for (from, selection) in
         [(id(), Selection::of(Point::Now)), (from, Selection::of(Point::Snapshot(none))), (from, missing)]
@@ -145,7 +153,8 @@ async fn refusals(subject: &Subject) {
 /// Sends a volume with its snapshots from one pool to another, of any kinds. Afterwards both are as before.
 pub async fn transfer_between(near: &Store, far: &Store) {
     let (from, taken) = origin(near).await;
-    let (to, names) = (new(9), [new_snapshot(), new_snapshot()]);
+    let to = new(9);
+    let names = [new_snapshot(), new_snapshot()];
     let selection = Selection { point: Point::Now, snapshots: taken.into_iter().zip(names).collect() };
     let states = ok(send(near, from, &selection).await);
     let root = root_of(receive(far, &to, &states).await);

@@ -118,7 +118,8 @@ fn length(header: &[u8]) -> io::Result<usize> {
 
 /// Returns the offset in the stream of a position from [`Reader::skip`], and the bytes from there to the end of its block.
 pub(super) fn locate(position: u64) -> (u64, u64) {
-    let (number, within) = (position / PAYLOAD as u64, position % PAYLOAD as u64);
+    let number = position / PAYLOAD as u64;
+    let within = position % PAYLOAD as u64;
     (position + HEAD as u64 + (number + 1) * HEADER as u64, PAYLOAD as u64 - within)
 }
 

@@ -89,7 +89,8 @@ impl Layout {
     fn within(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
         let first = self.extents.partition_point(|extent| extent.end <= range.start);
         self.extents[first..].iter().map_while(move |extent| {
-            let (start, end) = (extent.start.max(range.start), extent.end.min(range.end));
+            let start = extent.start.max(range.start);
+            let end = extent.end.min(range.end);
             (start < end).then(|| Extent { start, end, position: extent.position + (start - extent.start), ..*extent })
         })
     }
@@ -197,7 +198,8 @@ impl Scan {
 
     /// Reads the runs of a file. The ranges between them keep their previous content.
     fn runs(&mut self, before: &Layout, size: u64) -> io::Result<Content> {
-        let (mut extents, mut at) = (Vec::new(), 0);
+        let mut extents = Vec::new();
+        let mut at = 0;
         loop {
             let (run, part) = match Run::read(&mut self.input)?.unmarked() {
                 (Run::END, Part::Data) => break,

@@ -90,10 +90,12 @@ pub async fn send_changes(
 /// Like [`send_changes`], given the descriptions of both states: only what differs is read.
 pub async fn send_described_changes(
     before: &mut (dyn AsyncRead + Send + Unpin),
-    (now, description): (&State, &mut (dyn AsyncRead + Send + Unpin)),
+    now: &State,
+    description: &mut (dyn AsyncRead + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let ((blocks, read), unseen) = (block::channel(), Progress::new());
+    let (blocks, read) = block::channel();
+    let unseen = Progress::new();
     let own = Kept::current(block::Reader::new(read));
     tokio::select! {
         done = send_changes_with(Before::Described(before), now, Some(own), out) => done,
@@ -148,7 +150,9 @@ pub async fn receive_changes(
     progress: &Progress,
 ) -> Result<(), Error> {
     let (blocks, read) = block::channel();
-    let (name, into, counted) = (place.to_owned(), into.clone(), progress.clone());
+    let name = place.to_owned();
+    let into = into.clone();
+    let counted = progress.clone();
     let apply =
         spawn_blocking("apply changes", move || unpack::changes(&name, &into, block::Reader::new(read), &counted));
     let unseen = Progress::new();
@@ -171,7 +175,7 @@ pub async fn describe_since(
     map: &mut (dyn AsyncWrite + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    describe_snapshot(state, (earlier, map), None, out).await
+    describe_snapshot(state, earlier, map, None, out).await
 }
 
 /// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only once.
@@ -181,9 +185,11 @@ pub async fn describe_and_send(
     map: &mut (dyn AsyncWrite + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let ((blocks, made), mut earlier, unseen) = (block::channel(), tokio::io::empty(), Progress::new());
+    let (blocks, made) = block::channel();
+    let mut earlier = tokio::io::empty();
+    let unseen = Progress::new();
     let place = state.view.volume().display().to_string();
-    let describe = describe_snapshot(state, (&mut earlier, map), Some(block::Writer::new(blocks)), out);
+    let describe = describe_snapshot(state, &mut earlier, map, Some(block::Writer::new(blocks)), out);
     let (described, written) = tokio::join!(describe, block::write(made, changes, &unseen));
     written.map_err(|error| Error::io(place, "write changes", error))?;
     described
@@ -191,11 +197,14 @@ pub async fn describe_and_send(
 
 async fn describe_snapshot(
     state: State,
-    (earlier, map): (&mut (dyn AsyncRead + Send + Unpin), &mut (dyn AsyncWrite + Send + Unpin)),
+    earlier: &mut (dyn AsyncRead + Send + Unpin),
+    map: &mut (dyn AsyncWrite + Send + Unpin),
     full: Option<block::Writer>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let ((old_blocks, old), (new_blocks, new), unseen) = (block::channel(), block::channel(), Progress::new());
+    let (old_blocks, old) = block::channel();
+    let (new_blocks, new) = block::channel();
+    let unseen = Progress::new();
     let place = state.view.volume().display().to_string();
     let maps = if state.live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
     let describe = describe_with(state, Options { next: None, maps, full }, out, pending());
@@ -217,7 +226,8 @@ pub async fn remember(state: State) -> Result<(), Error> {
 
 /// Like [`remember`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all files.
 pub async fn remember_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
-    let (volume, place) = (state.view.volume().to_owned(), state.view.volume().display().to_string());
+    let volume = state.view.volume().to_owned();
+    let place = state.view.volume().display().to_string();
     let directory = volume.clone();
     let next = spawn_blocking("open checksums", move || Next::begin(&directory)).await?;
     let Next { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
@@ -283,7 +293,8 @@ pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
 /// About how many bytes it takes to send a state. This reads only samples of large files. A dropped call stops reading, and
 /// releases `held` once it has closed all files.
 pub async fn estimate(baseline: Baseline, state: State, held: impl Send + 'static) -> Result<u64, Error> {
-    let (place, cancellation) = (state.view.volume().display().to_string(), Cancellation::default());
+    let place = state.view.volume().display().to_string();
+    let cancellation = Cancellation::default();
     let _guard = cancellation.cancel_on_drop();
     let estimate = move || {
         let bytes = estimate::bytes(&baseline, &state, &cancellation);

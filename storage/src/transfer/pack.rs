@@ -111,7 +111,8 @@ pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Rec
     xattrs.extend(Properties::read(node)?.encode());
     // File systems list them in any order, and descriptions are compared.
     xattrs.sort();
-    let (uid, gid) = (ids.id(found.uid), ids.id(found.gid));
+    let uid = ids.id(found.uid);
+    let gid = ids.id(found.gid);
     let meta = Meta { name: name_of(path), mode: found.mode, uid, gid, modified: found.modified, xattrs };
     Ok(match found.kind {
         NodeKind::Dir => Record::Dir(meta),

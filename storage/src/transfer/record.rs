@@ -163,14 +163,16 @@ impl Record {
             b'U' => Record::Up,
             b'F' => Record::File(Meta::read(input)?, number(input)?),
             b'L' => {
-                let (meta, target) = (Meta::read(input)?, read_text(input, TARGET)?);
+                let meta = Meta::read(input)?;
+                let target = read_text(input, TARGET)?;
                 if target.is_empty() || target.contains(&0) {
                     return Err(bad("contains a link with an invalid target"));
                 }
                 Record::Symlink(meta, target)
             }
             b'S' => {
-                let (meta, kind) = (Meta::read(input)?, byte(input)?);
+                let meta = Meta::read(input)?;
+                let kind = byte(input)?;
                 let kind = SPECIAL.iter().find(|(code, _)| *code == kind).map(|(_, kind)| *kind);
                 Record::Special(meta, kind.ok_or_else(|| bad("contains an entry of an unknown type"))?, number(input)?)
             }
@@ -227,16 +229,20 @@ impl Meta {
 
     fn read(input: &mut Reader) -> io::Result<Self> {
         let name = name(input)?;
-        let (mode, uid, gid) = (small(input)?, small(input)?, small(input)?);
+        let mode = small(input)?;
+        let uid = small(input)?;
+        let gid = small(input)?;
         let modified = (i64::from_le_bytes(number(input)?.to_le_bytes()), small(input)?);
         // The highest id means "unchanged" to chown.
         if mode > 0o7777 || uid == u32::MAX || gid == u32::MAX || modified.1 >= 1_000_000_000 {
             return Err(bad("contains an invalid mode, owner or time"));
         }
         let count = small(input)? as usize;
-        let (mut xattrs, mut bytes) = (Vec::new(), 0);
+        let mut xattrs = Vec::new();
+        let mut bytes = 0;
         for _ in 0..count {
-            let (name, value) = (read_text(input, NAME)?, read_text(input, XATTR)?);
+            let name = read_text(input, NAME)?;
+            let value = read_text(input, XATTR)?;
             bytes += name.len() + value.len();
             if name.is_empty() || name.contains(&0) || bytes > XATTRS_BYTES || count > XATTRS {
                 return Err(bad("contains invalid extended attributes"));

@@ -119,7 +119,8 @@ async fn everything_in_a_volume_is_transferred() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     volume(&from);
     std::fs::write(from.join("rootfs/large"), (0..3_000_000u32).flat_map(u32::to_le_bytes).collect::<Vec<_>>())
         .unwrap();
@@ -140,7 +141,8 @@ async fn ids_are_sent_as_the_guests_own() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     volume(&from);
     let before = shown(&from);
     let root = from.join("rootfs");

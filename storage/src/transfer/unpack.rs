@@ -43,7 +43,7 @@ pub(super) fn changes(place: &str, into: &Attached, mut input: Reader, progress:
         Attached::Directory(_) => None,
         Attached::Device { disk, size, .. } => Some((disk.as_path(), *size)),
     };
-    Unpacker::new((place, &root), left, disk, progress).all(&mut input)?;
+    Unpacker::new(place, &root, left, disk, progress).all(&mut input)?;
     end(input).map_err(|error| broken(place, error))
 }
 
@@ -79,7 +79,8 @@ struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     fn new(
-        (place, root): (&'a str, &'a Tree),
+        place: &'a str,
+        root: &'a Tree,
         left: BTreeSet<OsString>,
         disk: Option<(&'a Path, u64)>,
         progress: &'a Progress,
@@ -225,7 +226,8 @@ impl<'a> Unpacker<'a> {
     fn make<T>(&mut self, name: &[u8], make: impl FnOnce(&Tree, &OsStr) -> io::Result<T>) -> Result<T, Error> {
         self.check(name)?;
         let had = self.had(name);
-        let (directory, new) = (self.current(), OsStr::from_bytes(name));
+        let directory = self.current();
+        let new = OsStr::from_bytes(name);
         let removed = if had { properties::remove_all(directory, new) } else { Ok(()) };
         self.entry_context(name, removed.and_then(|()| make(directory, new)))
     }

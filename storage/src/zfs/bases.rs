@@ -46,7 +46,8 @@ impl ZfsStore {
         let used = |name: &str| all.get(name).and_then(|found| found.bytes("used")).unwrap_or(0);
         let snapshots = all.iter().filter(|(name, _)| name.contains('@'));
         let bases = snapshots.filter_map(|(name, found)| {
-            let (series, at) = (found.local(BASE)?.parse().ok(), found.bytes("createtxg")?);
+            let series = found.local(BASE)?.parse().ok();
+            let at = found.bytes("createtxg")?;
             Some(Base { name: name.clone(), series, at, used: used(name) + used(&names::disk(name)) })
         });
         Ok(bases.collect())
@@ -64,7 +65,8 @@ impl ZfsStore {
 
     pub(super) async fn compare_with_base(
         &self,
-        (id, snapshot): (VolumeId, SnapshotId),
+        id: VolumeId,
+        snapshot: SnapshotId,
         view: &TreeView,
         series: VolumeId,
     ) -> Result<Option<ChangedBlocks>, Error> {
@@ -78,7 +80,7 @@ impl ZfsStore {
         let compare = async {
             let Some(base) = base.map(|base| part.of(&base.name)) else { return Ok(None) };
             let from = self.zfs_guid(&base).await?;
-            let touched = self.touched((&base, &point), Increment { from, to, object }).await?;
+            let touched = self.touched(&base, &point, Increment { from, to, object }).await?;
             // The map of the base matches only if its disk was the same object, and had the same size.
             Ok::<_, Error>(Some(([from, object, size], touched)))
         };
@@ -91,7 +93,8 @@ impl ZfsStore {
 
     /// The object number and the size of the disk in a view.
     async fn disk_object(&self, view: &TreeView) -> Result<Option<(u64, u64)>, Error> {
-        let (device, file) = (view.device().map(Path::to_owned), view.volume().join(disk::DISK));
+        let device = view.device().map(Path::to_owned);
+        let file = view.volume().join(disk::DISK);
         let look = move || match device {
             Some(device) => disk::length(&device).map(|size| Some((ZVOL_OBJECT, size))),
             None => match file.symlink_metadata() {
@@ -108,7 +111,7 @@ impl ZfsStore {
         found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
-    async fn touched(&self, (base, point): (&str, &str), increment: Increment) -> Result<Touched, Error> {
+    async fn touched(&self, base: &str, point: &str, increment: Increment) -> Result<Touched, Error> {
         let failed = |error| self.zfs.failed("list changes", error);
         let mut running = self.zfs.runner.stream(argv::send_plain(base, point)).await.map_err(failed)?;
         let touched = match running.stdout.take() {
@@ -123,7 +126,8 @@ impl ZfsStore {
     }
 
     pub(super) async fn replace_base(&self, taken: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
-        let (name, mut lacks_bases) = (taken.name(), self.lacks_bases.lock().await);
+        let name = taken.name();
+        let mut lacks_bases = self.lacks_bases.lock().await;
         *lacks_bases = false;
         self.zfs.run("keep base", argv::set(&name, (BASE, &series.to_string()))).await?;
         drop(lacks_bases);

@@ -159,7 +159,8 @@ impl ZfsStore {
         let mut taken: Vec<_> = all
             .iter()
             .filter_map(|(name, found)| {
-                let (dataset, own) = (name.split('@').next()?.to_owned(), name.starts_with(&format!("{volume}@")));
+                let dataset = name.split('@').next()?.to_owned();
+                let own = name.starts_with(&format!("{volume}@"));
                 let newest = own && Some(at(found)) == last;
                 let disk = all.get(&names::disk(name));
                 let used: u64 = [Some(found), disk].into_iter().flatten().filter_map(|found| found.bytes("used")).sum();
@@ -191,7 +192,8 @@ impl ZfsStore {
     /// Removes the volume's dataset and its branches. Those that clones of other volumes need are moved to `deleted`;
     /// returns whether there were any, for a sweep to remove later.
     pub(super) async fn remove_datasets(&self, id: VolumeId) -> Result<bool, Error> {
-        let (volume, mut left) = (self.names.volume(id), false);
+        let volume = self.names.volume(id);
+        let mut left = false;
         self.zfs.unmount(&volume).await?;
         let branches = self.branches(id).await?;
         let (next, old): (Vec<_>, Vec<_>) = branches.into_iter().partition(|branch| *branch == self.names.next(id));
@@ -270,7 +272,8 @@ impl Garbage {
                 .iter()
                 .any(|name| all.contains_key(name) && epoch(name) == epoch(branch))
         };
-        let (deleted, branches) = (format!("{root}/deleted"), format!("{root}/branches"));
+        let deleted = format!("{root}/deleted");
+        let branches = format!("{root}/branches");
         let aside = parse::children(all, &deleted).map(|(name, _)| format!("{deleted}/{name}"));
         let branches = parse::children(all, &branches)
             // The next branch of a restore in progress must not be swept.
@@ -283,7 +286,8 @@ impl Garbage {
         let hidden = |name: &&String| {
             let within = name.split('@').next().unwrap_or(name);
             let aside = within.starts_with(&format!("{deleted}/")) && !name.ends_with(&names::snapshot(""));
-            let (cloned, going) = (origins.contains(name.as_str()), datasets.iter().any(|dataset| dataset == within));
+            let cloned = origins.contains(name.as_str());
+            let going = datasets.iter().any(|dataset| dataset == within);
             let is_base = name.starts_with(&format!("{root}/instances/")) && all[*name].local(BASE).is_some();
             name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !going && !is_base
         };

@@ -71,7 +71,11 @@ impl ZfsStore {
         let lease = self.lease(dataset.clone());
         // A disk that is a file stays one.
         let makes_zvol = self.makes_zvol(to.content) && base.as_ref().is_none_or(|base| base.has_zvol);
-        let (store, mut to, begun, is_limited, cut) = (self.clone(), *to, false, true, None);
+        let store = self.clone();
+        let mut to = *to;
+        let begun = false;
+        let is_limited = true;
+        let cut = None;
         // One that is refreshed keeps what is reserved for it.
         to.accounting.reserves &= base.is_none();
         let build = ZfsBuild { store, to, dataset, base, begun, makes_zvol, is_limited, cut, lease };
@@ -100,8 +104,10 @@ impl ZfsBuild {
     }
 
     async fn clone_base(&self, base: &UserSnapshot) -> Result<(), Error> {
-        let (zfs, stamps) = (&self.store.zfs, self.store.stamps(&self.to));
-        let (base, properties) = (base.name(), stamps.properties());
+        let zfs = &self.store.zfs;
+        let stamps = self.store.stamps(&self.to);
+        let base = base.name();
+        let properties = stamps.properties();
         let reading = self.store.origins.read().await;
         if let Err(error) = zfs.try_run(argv::clone(&base, &self.dataset, &properties)).await {
             return Err(zfs.clone_failed(error, &base, &properties).await);
@@ -133,7 +139,8 @@ impl ZfsBuild {
             self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?;
         }
         if !self.store.has_zvol(&self.dataset).await? {
-            let (content, directory) = (self.to.content, self.dataset.mount.clone());
+            let content = self.to.content;
+            let directory = self.dataset.mount.clone();
             return spawn_blocking("check state", move || disk::check(&directory, content, ORIGIN)).await?.map(drop);
         }
         disk::same(Content::Block, self.to.content, ORIGIN)
@@ -143,7 +150,8 @@ impl ZfsBuild {
     async fn install(&mut self) -> Result<Attached, Error> {
         self.begin().await?;
         self.settle().await?;
-        let (store, to) = (&self.store, &self.to);
+        let store = &self.store;
+        let to = &self.to;
         store.fit(&self.dataset, to, 0, ORIGIN).await?;
         if !self.is_limited && to.content == Content::Files {
             let limits = Quotas::of_files(to.size, Accounting { reserves: false, ..to.accounting });
@@ -173,7 +181,9 @@ impl Build for ZfsBuild {
     async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
         self.begin().await?;
         self.store.zfs.mount(&self.dataset).await?;
-        let (to, directory, place) = (self.to, self.dataset.mount.clone(), self.store.zfs.place.clone());
+        let to = self.to;
+        let directory = self.dataset.mount.clone();
+        let place = self.store.zfs.place.clone();
         let begin = move || -> Result<(), Error> {
             if keep {
                 disk::refuse_links(&directory, ORIGIN)?;
@@ -206,7 +216,8 @@ impl Build for ZfsBuild {
         self.is_free(id).await?;
         self.settle().await?;
         self.store.sync(&self.dataset).await?;
-        let (name, guid) = (names::user_snapshot(&self.dataset.name, id), guid.to_string());
+        let name = names::user_snapshot(&self.dataset.name, id);
+        let guid = guid.to_string();
         self.store.zfs.run("take snapshot", argv::snapshot_with(&name, (GUID, &guid))).await
     }
 

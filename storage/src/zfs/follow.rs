@@ -17,7 +17,8 @@ use crate::Error;
 impl ZfsBuild {
     /// Has the volume itself take on what comes, if it follows another one and the base is a state of its own.
     pub(super) async fn follow(mut self: Box<Self>) -> Result<Box<Self>, Error> {
-        let (store, volume) = (self.store.clone(), self.store.names.volume(self.to.id));
+        let store = self.store.clone();
+        let volume = self.store.names.volume(self.to.id);
         let base = self.base.clone().filter(|base| self.to.follows && base.dataset == volume.name);
         let Some(base) = base else { return Ok(self) };
         store.release(&volume).await?;

@@ -22,7 +22,8 @@ impl Images for ZfsStore {
         if self.has(fp).await? {
             return Ok(());
         }
-        let (image, deleted) = (self.names.image(fp), self.names.deleted(fp));
+        let image = self.names.image(fp);
+        let deleted = self.names.deleted(fp);
         self.remove(&image).await?;
         if self.zfs.exists(&names::snapshot(&deleted)).await? {
             let _writing = self.origins.write().await;

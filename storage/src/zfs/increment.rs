@@ -51,7 +51,8 @@ impl Increment {
     /// Reads a stream to its end.
     pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<Touched> {
         let mut input = BufReader::with_capacity(256 << 10, input);
-        let (mut record, mut touched) = (Record([0; RECORD]), Touched::default());
+        let mut record = Record([0; RECORD]);
+        let mut touched = Touched::default();
         input.read_exact(&mut record.0).await?;
         self.begin(&record)?;
         while record.u32(0) != END {
@@ -64,7 +65,8 @@ impl Increment {
     }
 
     fn begin(self, record: &Record) -> io::Result<()> {
-        let (version, flags) = (record.u64(16), record.u32(36));
+        let version = record.u64(16);
+        let flags = record.u32(36);
         if (record.u32(0), record.u32(4), record.u64(8)) != (BEGIN, 0, MAGIC) {
             Err(refused("has an unknown header"))
         } else if version & !FEATURES != SINGLE || flags & !FLAGS != 0 {
@@ -78,7 +80,8 @@ impl Increment {
 
     /// Notes what a record changes, and returns the length of the data after it.
     fn apply(self, record: &Record, touched: &mut Touched) -> io::Result<u64> {
-        let (kind, object) = (record.u32(0), record.u64(8));
+        let kind = record.u32(0);
+        let object = record.u64(8);
         // Each record repeats the GUID of the snapshot, which proves that the lengths before it were right.
         let (guid_at, data) = match kind {
             OBJECT => (40, u64::from(record.u32(28)).next_multiple_of(8)),

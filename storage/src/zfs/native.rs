@@ -107,7 +107,8 @@ impl ZfsStore {
         mut out: Output<'_>,
     ) -> Result<(), Error> {
         let parts = if changes.point.has_zvol { &[Part::Volume, Part::Disk][..] } else { &[Part::Volume] };
-        let (base, point) = (changes.base.as_ref().map(UserSnapshot::name), changes.point.name());
+        let base = changes.base.as_ref().map(UserSnapshot::name);
+        let point = changes.point.name();
         if changes.point.has_zvol {
             out.write(&WITH_DISK).await.map_err(|error| self.io("write stream", error))?;
         }
@@ -130,7 +131,8 @@ impl ZfsStore {
     async fn send_output(&self, command: Invocation, out: &mut Output<'_>) -> Result<(), Error> {
         let failed = |error| self.zfs.failed("send snapshot", error);
         let mut running = self.zfs.runner.stream(command).await.map_err(failed)?;
-        let (pipe, mut piece) = (running.stdout.take(), vec![0; PIECE]);
+        let pipe = running.stdout.take();
+        let mut piece = vec![0; PIECE];
         if let Some(mut pipe) = pipe {
             loop {
                 match pipe.read(&mut piece).await.map_err(|error| self.io("read snapshot", error))? {
@@ -227,7 +229,8 @@ impl ZfsBuild {
             return argv::receive(&name, None, (&[], refused));
         }
         let base = self.base.as_ref().map(|base| part.of(&base.name()));
-        let (stamps, mount) = (self.store.stamps(&self.to), names::text(&self.dataset.mount));
+        let stamps = self.store.stamps(&self.to);
+        let mount = names::text(&self.dataset.mount);
         let properties: Vec<argv::Property<'_>> = match part {
             // The limit is set when the volume is complete: an earlier state may have been larger.
             Part::Volume => stamps

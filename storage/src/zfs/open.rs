@@ -109,7 +109,8 @@ pub(crate) async fn remove(
 impl PoolSetup {
     async fn start(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let storage = read_storage(host, name, config)?;
-        let (flavour, place) = (Flavour::detect(), format!("pool {name}"));
+        let flavour = Flavour::detect();
+        let place = format!("pool {name}");
         daemon::ensure(&*host.runner, flavour, &place).await?;
         let owner = Owner { member: host.member.to_string(), state_dir: text(&host.state_dir), pool: name.to_string() };
         let names = Names { root: storage.root().to_owned(), mounts: host.pool_dir(name) };
@@ -230,7 +231,8 @@ impl PoolSetup {
             let differs = |(name, value): &argv::Property<'_>| found.local(name).is_some_and(|found| found != *value);
             return Ok(if owner.stamps().iter().any(differs) { Ownership::Theirs } else { Ownership::Unstamped });
         };
-        let (member, state_dir) = (found.local(MEMBER), found.local(STATE_DIR).unwrap_or_default());
+        let member = found.local(MEMBER);
+        let state_dir = found.local(STATE_DIR).unwrap_or_default();
         // A file in the state directory belongs to it, whatever the directory was called.
         let known = member == Some(&owner.member) || self.storage.is_own();
         if pool != owner.pool || !known {

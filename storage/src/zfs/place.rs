@@ -27,7 +27,9 @@ impl ZfsStore {
     /// Finds the location of a volume. One with another epoch is an error, unless it will be replaced. Leftovers of
     /// earlier attempts are removed.
     pub(super) async fn place(&self, wanted: &NewVolume) -> Result<Place, Error> {
-        let (id, epoch, volume) = (wanted.id, wanted.epoch, self.names.volume(wanted.id));
+        let id = wanted.id;
+        let epoch = wanted.epoch;
+        let volume = self.names.volume(wanted.id);
         match self.stamp_of(id).await? {
             Some(found) if found.complete && found.epoch == epoch => {
                 return self.attach(&volume).await.map(Place::Taken);
@@ -139,7 +141,8 @@ mod tests {
         runner.on_prefix(&["zfs"], Answer::fail(1, "dataset does not exist"));
         let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
         let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool p".into() };
-        let (store, id) = (ZfsStore::new(zfs, None), VolumeId(uuid::Uuid::nil()));
+        let store = ZfsStore::new(zfs, None);
+        let id = VolumeId(uuid::Uuid::nil());
         let change = store.begin_exchange(id).await;
         assert!(store.recover(id).now_or_never().is_none(), "it waits");
         change.finish();

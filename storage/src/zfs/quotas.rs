@@ -80,7 +80,7 @@ impl ZfsStore {
     /// Reserves space for a mounted new volume, if that is wanted.
     pub(super) async fn reserve(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
         if volume.accounting.reserves {
-            self.account(dataset, Quotas::default(), (volume.size, volume.accounting)).await
+            self.account(dataset, Quotas::default(), volume.size, volume.accounting).await
         } else {
             Ok(())
         }
@@ -91,7 +91,8 @@ impl ZfsStore {
         &self,
         dataset: &Dataset,
         found: Quotas,
-        (size, accounting): (Option<u64>, Accounting),
+        size: Option<u64>,
+        accounting: Accounting,
     ) -> Result<(), Error> {
         let wanted = match self.attach(dataset).await? {
             Attached::Directory(_) => Quotas::of_files(size, accounting),
@@ -230,7 +231,8 @@ mod tests {
     #[tokio::test]
     async fn a_refused_limit_leaves_the_old_one_and_what_is_reserved() {
         let (store, runner) = store("quota=7", "size is less than current used or reserved space");
-        let (from, to) = (Quotas::of_files(Some(7), FILES), Quotas::of_files(Some(7), SNAPSHOTS));
+        let from = Quotas::of_files(Some(7), FILES);
+        let to = Quotas::of_files(Some(7), SNAPSHOTS);
         let refused = store.set_quotas("v", from, to).await.unwrap_err();
         assert_eq!(refused.to_string(), "size: must be at least what the content and its snapshots take");
         let set: Vec<String> = runner.argvs().into_iter().map(|argv| argv[2].clone()).collect();

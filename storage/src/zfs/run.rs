@@ -293,7 +293,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_rename_that_worked_and_said_busy_is_a_success() {
-        let (rename, get) = (["zfs", "rename", "p/a", "p/b"], ["zfs", "get"]);
+        let rename = ["zfs", "rename", "p/a", "p/b"];
+        let get = ["zfs", "get"];
         let script = |there: &str| {
             let runner = ScriptedRunner::new();
             runner.on(&rename, Answer::fail(1, "cannot rename 'p/a': dataset is busy"));

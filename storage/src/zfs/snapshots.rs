@@ -72,7 +72,8 @@ impl Snapshots for ZfsStore {
         self.require(id).await?;
         // A later base would rule out a rollback.
         self.release_bases_of(id).await;
-        let (taken, dataset) = (self.find_snapshot(id, snapshot).await?, self.names.volume(id));
+        let taken = self.find_snapshot(id, snapshot).await?;
+        let dataset = self.names.volume(id);
         self.zfs.unmount(&dataset).await?;
         // A volume and its disk cannot be rolled back at once.
         let rolls_back = taken.newest && !taken.has_zvol;
@@ -129,7 +130,8 @@ impl Snapshots for ZfsStore {
         self.require(id).await?;
         match point {
             Point::Now => {
-                let (map, dataset) = (self.recover_ids(id).await?, self.names.volume(id));
+                let map = self.recover_ids(id).await?;
+                let dataset = self.names.volume(id);
                 self.view_disk(TreeView::new(dataset.mount.clone(), map, None), &dataset).await
             }
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
@@ -142,7 +144,7 @@ impl Snapshots for ZfsStore {
         view: &TreeView,
         series: VolumeId,
     ) -> Result<Option<ChangedBlocks>, Error> {
-        self.compare_with_base((id, snapshot), view, series).await
+        self.compare_with_base(id, snapshot, view, series).await
     }
 
     async fn keep_base(&self, (id, snapshot): (VolumeId, SnapshotId), series: VolumeId) -> Result<(), Error> {
@@ -182,7 +184,8 @@ impl ZfsStore {
     async fn restore_by_clone(&self, id: VolumeId, taken: &UserSnapshot) -> Result<(), Error> {
         const COPIED: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
         let reading = self.origins.read().await;
-        let (volume, next) = (self.names.volume(id), self.names.next(id));
+        let volume = self.names.volume(id);
+        let next = self.names.next(id);
         let unfinished = self.begin_exchange(id).await;
         self.remove(&next).await?;
         let found = self.zfs.get(&volume.name, &[&COPIED[..], &LIMITS].concat()).await?;
@@ -203,7 +206,8 @@ impl ZfsStore {
     pub(super) async fn refresh(&self, id: VolumeId, made: &Dataset) -> Result<(), Error> {
         self.release_bases_of(id).await;
         let reading = self.origins.read().await;
-        let (volume, next) = (self.names.volume(id), self.names.next(id));
+        let volume = self.names.volume(id);
+        let next = self.names.next(id);
         self.release(&volume).await?;
         let unfinished = self.begin_exchange(id).await;
         self.remove(&next).await?;
@@ -218,7 +222,8 @@ impl ZfsStore {
         unfinished: UnfinishedChange<'_>,
         reading: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
-        let (volume, old) = (self.names.volume(id), self.names.branch(id, self.free_branch(id).await?));
+        let volume = self.names.volume(id);
+        let old = self.names.branch(id, self.free_branch(id).await?);
         self.zfs.rename("move old volume to branches", &volume.name, &old.name).await?;
         // To read a file, somebody may have mounted it again meanwhile.
         self.release(&old).await?;

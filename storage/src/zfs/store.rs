@@ -75,7 +75,8 @@ impl ZfsStore {
         if self.has_zvol(dataset).await? {
             return self.attach_zvol(dataset).await;
         }
-        let (flavour, directory) = (self.zfs.flavour, dataset.mount.clone());
+        let flavour = self.zfs.flavour;
+        let directory = dataset.mount.clone();
         let attach = move || {
             let idmap_mounts = match flavour {
                 Flavour::Fuse => false,
@@ -101,7 +102,9 @@ impl ZfsStore {
             let found = found.map_err(|error| self.io("measure disk", error))?;
             return self.grow_zvol(dataset, found, disk::new_size(found, volume.size, least, origin)?).await;
         }
-        let (volume, directory, origin) = (*volume, dataset.mount.clone(), origin.to_owned());
+        let volume = *volume;
+        let directory = dataset.mount.clone();
+        let origin = origin.to_owned();
         spawn_blocking("fit disk", move || disk::fit(&directory, volume.content, volume.size, least, &origin)).await?
     }
 
@@ -120,7 +123,8 @@ impl ZfsStore {
         let stamps = self.stamps(volume);
         self.zfs.run("create volume", argv::create(dataset, &stamps.properties())).await?;
         self.zfs.mount(dataset).await?;
-        let (directory, volume) = (dataset.mount.clone(), *volume);
+        let directory = dataset.mount.clone();
+        let volume = *volume;
         let fill = move || make_private(&directory).and_then(|()| make_empty(&directory, &volume));
         spawn_blocking("fill volume", fill).await?.map_err(|error| self.io("fill volume", error))
     }
@@ -156,7 +160,8 @@ impl ZfsStore {
         let directory = self.names.directory("instances");
         let all = self.zfs.get_children(&directory, &["mountpoint"]).await?;
         for (name, found) in parse::children(&all, &directory) {
-            let (dataset, placed) = (self.names.child("instances", name), found.local("mountpoint"));
+            let dataset = self.names.child("instances", name);
+            let placed = found.local("mountpoint");
             let mount = names::text(&dataset.mount);
             if placed.is_none_or(|placed| placed == mount) {
                 continue;
@@ -248,7 +253,7 @@ impl Volumes for ZfsStore {
             (Attached::Device { .. }, None) => true,
             (Attached::Directory(_), _) => found.size() == size,
         };
-        match self.account(&dataset, found, (size, accounting)).await {
+        match self.account(&dataset, found, size, accounting).await {
             // An instance follows the defaults of its pool. Where these have changed and do not fit, it must still start.
             Err(error) if has_size && !custom => {
                 tracing::warn!(volume = %id, %error, "the pool's new defaults were not applied to the volume");

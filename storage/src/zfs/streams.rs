@@ -26,7 +26,7 @@ impl Streams for ZfsStore {
         self.require(from).await?;
         // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
         let unfinished = (dataset == self.names.volume(to.id)).then(|| self.begin_change(to.id));
-        if let Err(error) = self.clone_all(from, selection, (to, &dataset)).await {
+        if let Err(error) = self.clone_all(from, selection, to, &dataset).await {
             self.clean_up(to.id, &dataset).await;
             return Err(error);
         }
@@ -47,7 +47,8 @@ impl ZfsStore {
         &self,
         from: VolumeId,
         selection: &Selection,
-        (to, dataset): (&NewVolume, &Dataset),
+        to: &NewVolume,
+        dataset: &Dataset,
     ) -> Result<(), Error> {
         let _reading = self.origins.read().await;
         let stamps = self.stamps(to);
@@ -55,8 +56,10 @@ impl ZfsStore {
         // The volume that it replaces may have branches.
         let first = if selection.snapshots.is_empty() { 1 } else { self.free_branch(to.id).await? };
         for (number, (old, new)) in (first..).zip(&selection.snapshots) {
-            let (source, branch) = (self.find_snapshot(from, *old).await?, self.names.branch(to.id, number));
-            let (name, guid) = (names::user_snapshot(&branch.name, *new), source.guid.to_string());
+            let source = self.find_snapshot(from, *old).await?;
+            let branch = self.names.branch(to.id, number);
+            let name = names::user_snapshot(&branch.name, *new);
+            let guid = source.guid.to_string();
             let clone = argv::clone_unmounted(&source.name(), &branch.name, &properties[..2]);
             self.zfs.run("clone snapshot", clone).await?;
             if source.has_zvol {

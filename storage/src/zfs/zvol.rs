@@ -47,8 +47,10 @@ impl ZfsStore {
 
     /// The device of a volume's zvol, as soon as it can be used.
     pub(super) async fn device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
-        let (name, since) = (names::disk(&dataset.name), Instant::now());
-        let (mut there, mut has_asked) = (false, false);
+        let name = names::disk(&dataset.name);
+        let since = Instant::now();
+        let mut there = false;
+        let mut has_asked = false;
         loop {
             let looked_for = name.clone();
             let ready = spawn_blocking("look for device", move || device::is_ready(&looked_for)).await?;
@@ -76,7 +78,8 @@ impl ZfsStore {
 
     /// Describes a mounted volume with a zvol.
     pub(super) async fn attach_zvol(&self, dataset: &Dataset) -> Result<Attached, Error> {
-        let (directory, device) = (dataset.mount.clone(), self.device(dataset).await?);
+        let directory = dataset.mount.clone();
+        let device = self.device(dataset).await?;
         let attach = spawn_blocking("attach disk", move || disk::attach_device(&directory, device));
         attach.await?.map_err(|error| self.io("attach disk", error))
     }
@@ -133,9 +136,11 @@ impl ZfsStore {
             let command = argv::create_disk(&names::disk(&dataset.name), disk::rounded(size), block);
             self.zfs.run("create disk", command).await?;
         }
-        let (device, directory) = (self.device(dataset).await?, dataset.mount.clone());
+        let device = self.device(dataset).await?;
+        let directory = dataset.mount.clone();
         let copy = move || -> io::Result<()> {
-            let (from, to) = (File::open(&file)?, File::options().write(true).open(device)?);
+            let from = File::open(&file)?;
+            let to = File::options().write(true).open(device)?;
             // A device without space only reports an I/O error.
             if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free(&directory)? {
                 return Err(io::ErrorKind::StorageFull.into());

@@ -14,7 +14,8 @@ fn new_snapshot() -> SnapshotId {
 
 /// Snapshots count towards a limit until the volume is configured otherwise.
 pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
-    let (size, accounting) = (Some(16 << 20), Accounting { counts_snapshots: true, ..Accounting::default() });
+    let size = Some(16 << 20);
+    let accounting = Accounting { counts_snapshots: true, ..Accounting::default() };
     for volume in [NewVolume::custom(id(), Epoch(1), Content::Files, size), new_files(id(), Epoch(1), size)] {
         let volume = NewVolume { accounting, ..volume };
         let file = store.volumes.ensure(&volume, Origin::Empty).await?.root().unwrap().path.join("f");
@@ -42,7 +43,8 @@ pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
 /// The pool keeps space free for a volume from the start, and only once, whatever takes the place of its content.
 pub(crate) async fn space_is_reserved(store: &Store, content: Content) -> Result<(), Error> {
     let free = async || store.volumes.space().await.map(|space| space.total - space.used);
-    let (before, accounting) = (free().await?, Accounting { reserves: true, ..Accounting::default() });
+    let before = free().await?;
+    let accounting = Accounting { reserves: true, ..Accounting::default() };
     let size = Some(before / 4 * 3);
     let volume = NewVolume { accounting, ..NewVolume::custom(id(), Epoch(1), content, size) };
     store.volumes.ensure(&volume, Origin::Empty).await?;

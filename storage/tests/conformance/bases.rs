@@ -47,7 +47,10 @@ async fn describe(store: &Store, (volume, series): (VolumeId, VolumeId), map: &m
     let view = store.snapshots.view(volume, Point::Snapshot(snapshot)).await?;
     let changed = store.snapshots.changed_blocks((volume, snapshot), &view, series).await?;
     let state = State { view: Arc::new(view.with_changed_blocks(changed)), live: false };
-    let (earlier, mut found, mut expected, before) = (std::mem::take(map), Vec::new(), Vec::new(), bytes_read());
+    let earlier = std::mem::take(map);
+    let mut found = Vec::new();
+    let mut expected = Vec::new();
+    let before = bytes_read();
     delta::describe_since(state.clone(), &mut earlier.as_slice(), map, &mut found).await?;
     let read = bytes_read() - before;
     delta::describe(state, &mut expected).await?;
@@ -70,7 +73,9 @@ pub(crate) async fn changed_blocks(
         all.lines().filter(|name| name.contains("@kept-") && !name.contains("/disk@")).count()
     };
     let store = open_pool(host, name, PoolKind::Zfs, config).await?;
-    let (key @ (volume, _), mut map, taken) = ((id(), id()), Vec::new(), SnapshotId(id().0));
+    let key @ (volume, _) = (id(), id());
+    let mut map = Vec::new();
+    let taken = SnapshotId(id().0);
     store.volumes.ensure(&NewVolume::custom(volume, Epoch(1), Content::Block, Some(SIZE)), Origin::Empty).await?;
     open(&store, volume).await.write_all_at(&noise(8 << 20, 1), 0).unwrap();
     assert!(!describe(&store, key, &mut map).await?, "there is no base");
@@ -80,7 +85,8 @@ pub(crate) async fn changed_blocks(
     drop(store);
     let store = open_pool(host, name, PoolKind::Zfs, config).await?;
     store.snapshots.release_bases(&BTreeSet::from([key])).await?;
-    let (disk, used) = (open(&store, volume).await, store.volumes.usage(volume).await?);
+    let disk = open(&store, volume).await;
+    let used = store.volumes.usage(volume).await?;
     disk.write_all_at(&noise(1 << 20, 2), MIB - 1).unwrap();
     disk.sync_all().unwrap();
     store.snapshots.take(volume, taken).await?;
@@ -99,7 +105,8 @@ pub(crate) async fn changed_blocks(
     assert_eq!(hidden().await, 0, "after the end of its series");
 
     describe(&store, key, &mut outdated).await?;
-    let (space, filler) = (store.volumes.space().await?, format!("{zpool}/filler"));
+    let space = store.volumes.space().await?;
+    let filler = format!("{zpool}/filler");
     let reservation = format!("reservation={}", space.total - space.used - space.total / 20);
     zfs(&["create", "-o", "canmount=off", "-o", &reservation, &filler]).await;
     assert_eq!(hidden().await, 1);

@@ -48,7 +48,8 @@ async fn conforms() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("tank"));
+    let host = host(dir.path());
+    let name = pool("tank");
     let guard = Mounted(host.pool_dir(&name));
     suite(&host, &name, dir.path()).await.unwrap();
     drop(guard);
@@ -57,7 +58,8 @@ async fn conforms() {
 }
 
 async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Error> {
-    let (size, mount) = (config(&[("size", "1GiB")]), host.pool_dir(name));
+    let size = config(&[("size", "1GiB")]);
+    let mount = host.pool_dir(name);
     let open = || open_pool(host, name, PoolKind::Btrfs, &size);
     let store = open().await?;
     direct_io_where_it_is_safe(&dir.join("disks/tank.btrfs")).await;
@@ -81,7 +83,8 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     directory_of_the_operator(host, &mount).await?;
 
     // The suite has used size limits: from then on, space is counted.
-    let (volume, other) = (id(), id());
+    let volume = id();
+    let other = id();
     store.images.ensure(&fp, &files, &Progress::new()).await?;
     let root = make_files(&store, volume, Epoch(7), Origin::Image(&fp), None).await?;
     std::fs::write(root.path.join("data"), noise(2 << 20, 1)).unwrap();
@@ -132,14 +135,16 @@ async fn uncounted_volume(store: &Store) -> Result<(), Error> {
 
 /// A volume that has reached its limit can still be snapshotted, grown, restored and removed.
 async fn full_volume(store: &Store) -> Result<(), Error> {
-    let (volume, taken) = (id(), SnapshotId(uuid::Uuid::new_v4()));
+    let volume = id();
+    let taken = SnapshotId(uuid::Uuid::new_v4());
     let root = make_files(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
     run(&["btrfs", "subvolume", "create", root.join("home").to_str().unwrap()]).await;
     let write = |number: u64| std::fs::write(root.join(number.to_string()), noise(64 << 10, number));
     assert!((0..1000).any(|number| write(number).is_err()), "the limit holds");
     store.snapshots.take(volume, taken).await?;
     assert!(store.volumes.usage(volume).await? > 8 << 20, "the limit counts what snapshots share");
-    let (small, all) = (new_files(id(), Epoch(1), Some(4 << 20)), Selection::of(Point::Snapshot(taken)));
+    let small = new_files(id(), Epoch(1), Some(4 << 20));
+    let all = Selection::of(Point::Snapshot(taken));
     assert_eq!(
         store.streams.copy(volume, &all, &small, &Progress::new()).await.unwrap_err().kind(),
         ErrorKind::Invalid
@@ -155,7 +160,9 @@ async fn full_volume(store: &Store) -> Result<(), Error> {
 }
 
 async fn subvolumes_share_the_size(store: &Store, mount: &str) -> Result<(), Error> {
-    let (volume, taken, data) = (id(), SnapshotId(uuid::Uuid::new_v4()), noise(1 << 20, 1));
+    let volume = id();
+    let taken = SnapshotId(uuid::Uuid::new_v4());
+    let data = noise(1 << 20, 1);
     let root = make_files(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
     for path in ["home", "home/deep"] {
         run(&["btrfs", "subvolume", "create", root.join(path).to_str().unwrap()]).await;
@@ -190,7 +197,8 @@ async fn subvolumes_share_the_size(store: &Store, mount: &str) -> Result<(), Err
 /// After a change at its beginning, the kernel sends the whole hole of a file.
 async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
     const SIZE: u64 = 16 << 20;
-    let (volume, taken) = (id(), [(); 2].map(|()| SnapshotId(uuid::Uuid::new_v4())));
+    let volume = id();
+    let taken = [(); 2].map(|()| SnapshotId(uuid::Uuid::new_v4()));
     let path = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path.join("sparse");
     let file = std::fs::File::create(&path).unwrap();
     for at in [0, SIZE - 8192] {
@@ -220,7 +228,9 @@ async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
 
 /// A pool in a directory that is on btrfs already.
 async fn directory_of_the_operator(host: &StorageHost, mount: &Path) -> Result<(), Error> {
-    let (name, directory, volume) = (pool("given"), mount.join("given"), id());
+    let name = pool("given");
+    let directory = mount.join("given");
+    let volume = id();
     let source = config(&[("source", directory.to_str().unwrap())]);
     let store = open_pool(host, &name, PoolKind::Btrfs, &source).await?;
     make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
@@ -242,7 +252,8 @@ async fn owner(root: &Path) -> (String, bool) {
 
 /// Subvolumes that a guest has made go wherever its volume goes.
 async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> {
-    let (volume, taken) = (id(), [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())]);
+    let volume = id();
+    let taken = [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())];
     let root = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path;
     let [home_path, deep] = ["home", "home/deep"].map(|path| root.join(path).to_str().unwrap().to_owned());
     let lock = async |value: &str| run(&["btrfs", "property", "set", &home_path, "ro", value]).await;
@@ -264,7 +275,8 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     assert_eq!(owner(&copied.path).await, states[0]);
 
     // At first everything is sent, then the changes.
-    let (sent, mut base) = (new_files(id(), Epoch(1), None), None);
+    let sent = new_files(id(), Epoch(1), None);
+    let mut base = None;
     let native = store.native.as_ref().unwrap();
     for snapshot in taken {
         let mut stream = Vec::new();
@@ -296,7 +308,8 @@ async fn a_full_btrfs_pool_loses_nothing() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("small"));
+    let host = host(dir.path());
+    let name = pool("small");
     let _guard = Mounted(host.pool_dir(&name));
     // By default, the space of what was removed comes back within half a minute.
     let config = config(&[("size", "160MiB"), ("btrfs.mount_options", "commit=1")]);
@@ -313,7 +326,9 @@ async fn a_full_btrfs_pool_can_grow() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name, volume) = (host(dir.path()), pool("grows"), id());
+    let host = host(dir.path());
+    let name = pool("grows");
+    let volume = id();
     let _guard = Mounted(host.pool_dir(&name));
     let sized = |size: &str| config(&[("size", size)]);
     let store = open_pool(&host, &name, PoolKind::Btrfs, &sized("160MiB")).await.unwrap();
@@ -343,7 +358,8 @@ async fn steps_are_nearly_as_fast_as_the_bare_ones() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("fast"));
+    let host = host(dir.path());
+    let name = pool("fast");
     let _guard = Mounted(host.pool_dir(&name));
     let config = config(&[("size", "1GiB")]);
     let store = open_pool(&host, &name, PoolKind::Btrfs, &config).await.unwrap();
@@ -356,7 +372,8 @@ async fn steps_are_nearly_as_fast_as_the_bare_ones() {
     let mut timed = |step: usize, since: Instant| times[step] += since.elapsed().as_secs_f64() * 1000.0 / 10.0;
     for (number, volume) in volumes.iter().enumerate() {
         let bare = host.pool_dir(&name).join(format!("bare-{number}"));
-        let (snapshot, since) = (SnapshotId(uuid::Uuid::new_v4()), Instant::now());
+        let snapshot = SnapshotId(uuid::Uuid::new_v4());
+        let since = Instant::now();
         run(&["btrfs", "subvolume", "snapshot", image.to_str().unwrap(), bare.to_str().unwrap()]).await;
         timed(0, since);
         let since = Instant::now();

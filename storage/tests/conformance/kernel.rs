@@ -27,7 +27,8 @@ async fn sh(script: &str) -> String {
 
 /// In a dataset of the operator that has the defaults of ZFS.
 async fn a_disk_is_left_to_its_guest(host: &StorageHost, zpool: &str) -> Result<(), Error> {
-    let (dataset, name) = (format!("{zpool}/plain"), pool("defaults"));
+    let dataset = format!("{zpool}/plain");
+    let name = pool("defaults");
     sh(&format!("zfs create -o canmount=off -o acltype=off -o xattr=on {dataset}")).await;
     let config = BTreeMap::from([("source".to_owned(), dataset.clone())]);
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
@@ -53,7 +54,8 @@ async fn a_renamed_disk_and_a_new_host_id(dir: &Path) -> Result<(), Error> {
         std::fs::create_dir(dir.join(name)).unwrap();
         StorageHost::open(&dir.join(name), Arc::new(HostRunner)).unwrap()
     });
-    let (name, file) = (pool("disk"), dir.join("disk").display().to_string());
+    let name = pool("disk");
+    let file = dir.join("disk").display().to_string();
     let zpool = format!("basalt-{}-{name}", old.member);
     let device = sh(&format!("mkdir -p /dev/disk/by-id; truncate -s 128M {file}; losetup --find --show {file}")).await;
     let source = |path: &str| BTreeMap::from([("source".to_owned(), path.to_owned())]);

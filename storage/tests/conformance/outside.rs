@@ -14,7 +14,8 @@ use crate::conformance::{id, pool};
 /// Changes to a pool by other programs are reported, and nothing that is missing is replaced.
 pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
-    let (name, config) = (pool("shared"), BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]));
+    let name = pool("shared");
+    let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]);
     let zpool = format!("basalt-{}-{name}", host.member);
     let guard = Zpool(zpool.clone());
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;

@@ -29,7 +29,8 @@ async fn volume(store: &Store) -> (VolumeId, PathBuf) {
 async fn immutable_and_append_only_files_are_removed() {
     basalt_facility::require!(basalt_facility::missing_root());
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("plain"));
+    let host = host(dir.path());
+    let name = pool("plain");
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     for flag in [IFlags::IMMUTABLE, IFlags::APPEND] {
         let (volume, root) = volume(&store).await;
@@ -47,11 +48,14 @@ async fn immutable_and_append_only_files_are_removed() {
 async fn a_pool_works_with_leftovers_that_cannot_be_removed() {
     basalt_facility::require!(basalt_facility::missing_root());
     let dir = tempfile::tempdir().unwrap();
-    let (host, name, config) = (host(dir.path()), pool("plain"), BTreeMap::new());
+    let host = host(dir.path());
+    let name = pool("plain");
+    let config = BTreeMap::new();
     drop(open_pool(&host, &name, PoolKind::Dir, &config).await.unwrap());
     // It has the name that the first new volume would get.
     let left = host.pool_dir(&name).join("tmp/0");
-    let (busy, rest) = (left.join("busy"), left.join("rest"));
+    let busy = left.join("busy");
+    let rest = left.join("rest");
     fs::create_dir_all(&busy).unwrap();
     fs::write(&rest, "x").unwrap();
     let busy = busy.to_str().unwrap();
@@ -70,7 +74,8 @@ async fn a_refresh_changes_protected_files() {
     basalt_facility::require!(basalt_facility::missing_root());
     let dir = tempfile::tempdir().unwrap();
     let store = open_pool(&host(dir.path()), &pool("plain"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
-    let ((from, new), (to, old)) = (volume(&store).await, volume(&store).await);
+    let (from, new) = volume(&store).await;
+    let (to, old) = volume(&store).await;
     for root in [&new, &old] {
         fs::write(root.join("changed"), vec![1; 1 << 20]).unwrap();
         let kept = File::create(root.join("kept")).unwrap();
@@ -140,7 +145,8 @@ async fn a_move_is_refused_where_a_copy_loses_attributes() {
 async fn protected_subvolumes_are_copied_and_removed() {
     basalt_facility::require!(basalt_facility::missing_btrfs_pools());
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("flags"));
+    let host = host(dir.path());
+    let name = pool("flags");
     let config = BTreeMap::from([("size".to_owned(), "1GiB".to_owned())]);
     let store = open_pool(&host, &name, PoolKind::Btrfs, &config).await.unwrap();
     let (volume, root) = volume(&store).await;

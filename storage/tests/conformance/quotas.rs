@@ -15,7 +15,8 @@ use crate::conformance::{host, pool};
 async fn plain_directories_limit_files_by_projects() {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let dir = tempfile::tempdir().unwrap();
-    let (disk, mount) = (dir.path().join("disk"), dir.path().join("mount"));
+    let disk = dir.path().join("disk");
+    let mount = dir.path().join("mount");
     std::fs::File::create(&disk).unwrap().set_len(1 << 30).unwrap();
     std::fs::create_dir(&mount).unwrap();
     let [disk, source] = [&disk, &mount].map(|path| path.to_str().unwrap().to_owned());

@@ -12,7 +12,8 @@ use crate::conformance::id;
 pub(crate) async fn shifted_volumes(store: &Store) {
     use basalt_storage::shift::{current, shift};
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
-    let (volume, taken) = (id(), [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())]);
+    let volume = id();
+    let taken = [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())];
     let root = make_files(store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
     let program = root.path.join("program");
     std::fs::write(&program, b"x").unwrap();

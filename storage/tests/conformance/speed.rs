@@ -46,7 +46,8 @@ async fn streams_a_volume_fast() {
     let hosts = [host(&dir.path().join("a")), host(&dir.path().join("b"))];
     let near = open_pool(&hosts[0], &pool("p"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let far = open_pool(&hosts[1], &pool("p"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
-    let (from, to) = (id(), new_files(id(), Epoch(1), None));
+    let from = id();
+    let to = new_files(id(), Epoch(1), None);
     let root = make_files(&near, from, Epoch(1), Origin::Empty, None).await.unwrap();
     let data = noise(16 << 20, 1);
     for n in 0..2000 {
@@ -103,7 +104,8 @@ async fn snapshots_do_not_slow_the_list_of_volumes() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("p"));
+    let host = host(dir.path());
+    let name = pool("p");
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let volumes: Vec<_> = (0..100).map(|_| id()).collect();
     for volume in &volumes {

@@ -64,7 +64,8 @@ async fn with_pool(test: impl AsyncFnOnce(&StorageHost, &PoolName, &Config, &Pat
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (host, name) = (host(dir.path()), pool("tank"));
+    let host = host(dir.path());
+    let name = pool("tank");
     let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);
     let zpool = format!("basalt-{}-{name}", host.member);
     let guard = Zpool(zpool.clone());
@@ -167,7 +168,8 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
 
 /// What takes space in a small pool that is full, and how it gets more. zfs-fuse cannot do that.
 async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
-    let (name, config) = (pool("small"), BTreeMap::from([("size".to_owned(), "96MiB".to_owned())]));
+    let name = pool("small");
+    let config = BTreeMap::from([("size".to_owned(), "96MiB".to_owned())]);
     let guard = Zpool(format!("basalt-{}-{name}", host.member));
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     testing::full_pool(&store, &dir.join("more-images")).await;
@@ -190,7 +192,8 @@ async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
 
 /// The reserve is a tenth of the pool, not of what is free. These images would fit, but use half of it.
 async fn images_leave_a_reserve(store: &Store, dir: &Path) -> Result<(), Error> {
-    let (space, ballast) = (store.volumes.space().await?, id());
+    let space = store.volumes.space().await?;
+    let ballast = id();
     let reserve = usize::try_from(space.total / 10).unwrap();
     let free = usize::try_from(space.total - space.used).unwrap();
     let file = make_files(store, ballast, Epoch(1), Origin::Empty, None).await?.path.join("ballast");
@@ -210,7 +213,8 @@ async fn images_leave_a_reserve(store: &Store, dir: &Path) -> Result<(), Error> 
 async fn moved_directory(dir: &Path) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let [first, second, third, copy] = ["first", "second", "third", "copy"].map(|name| dir.join(name));
-    let (name, volume) = (pool("tank"), id());
+    let name = pool("tank");
+    let volume = id();
     let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]);
     std::fs::create_dir(&first).unwrap();
     let host = StorageHost::open(&first, Arc::new(HostRunner))?;
@@ -244,7 +248,9 @@ async fn moved_directory(dir: &Path) -> Result<(), Error> {
 
 /// The state directory is lost, but not its pool, which is elsewhere: another one takes it over, with what is in it.
 async fn taken_over(dir: &Path) -> Result<(), Error> {
-    let (name, volume, file) = (pool("far"), id(), dir.join("far.img"));
+    let name = pool("far");
+    let volume = id();
+    let file = dir.join("far.img");
     let source = file.to_str().unwrap().to_owned();
     let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned()), ("source".to_owned(), source)]);
     let [lost, found] = ["lost", "found"].map(|name| {
@@ -272,7 +278,8 @@ async fn taken_over(dir: &Path) -> Result<(), Error> {
 async fn others_keep_their_zpool(host: &StorageHost, dir: &Path) {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     std::fs::create_dir(dir).unwrap();
-    let (file, theirs) = (dir.join("theirs.img"), format!("theirs-{}", host.member));
+    let file = dir.join("theirs.img");
+    let theirs = format!("theirs-{}", host.member);
     File::create(&file).unwrap().set_len(64 << 20).unwrap();
     let _guard = Zpool(theirs.clone());
     let source = file.to_str().unwrap();
@@ -288,7 +295,8 @@ async fn others_keep_their_zpool(host: &StorageHost, dir: &Path) {
 /// A pool inside a dataset of the operator: refused while it is not empty, laid out, and cleaned up on removal.
 async fn existing_dataset(host: &StorageHost, zpool: &str) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
-    let (inner, name) = (format!("{zpool}/given"), pool("inner"));
+    let inner = format!("{zpool}/given");
+    let name = pool("inner");
     let config = BTreeMap::from([("source".to_owned(), inner.clone())]);
     assert_eq!(open_pool(host, &name, PoolKind::Zfs, &config).await.unwrap_err().kind(), ErrorKind::NotFound);
     run(&["zfs", "create", "-o", "canmount=off", "-o", "mountpoint=none", &inner]).await.unwrap();
@@ -316,7 +324,8 @@ async fn interrupted_restore(
     store: Store,
 ) -> Result<Store, Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
-    let (volume, taken) = (id(), [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())]);
+    let volume = id();
+    let taken = [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())];
     let root = make_files(&store, volume, Epoch(4), Origin::Empty, Some(64 << 20)).await?;
     for (snapshot, text) in taken.iter().zip(["one", "two"]) {
         std::fs::write(root.path.join("f"), text).unwrap();
@@ -325,11 +334,13 @@ async fn interrupted_restore(
     std::fs::write(root.path.join("f"), "three").unwrap();
     drop(store);
     let zpool = format!("basalt-{}-{name}", host.member);
-    let (live, branch) = (format!("{zpool}/instances/{volume}"), format!("{zpool}/branches/{volume}"));
+    let live = format!("{zpool}/instances/{volume}");
+    let branch = format!("{zpool}/branches/{volume}");
     let stamps = [format!("basalt:instance={volume}"), "basalt:epoch=4".into(), "basalt:ready=yes".into()];
     let mut clone = vec!["zfs", "clone", "-o", "canmount=noauto", "-o", "mountpoint=none"];
     clone.extend(stamps.iter().flat_map(|stamp| ["-o", stamp.as_str()]));
-    let (from, next) = (format!("{live}@snap-{}", taken[0]), format!("{branch}.next"));
+    let from = format!("{live}@snap-{}", taken[0]);
+    let next = format!("{branch}.next");
     clone.extend([from.as_str(), &next]);
     run(&clone).await.unwrap();
     // The clone is complete, but the old volume still exists: the restore did not happen.

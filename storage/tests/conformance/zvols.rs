@@ -23,7 +23,8 @@ pub(crate) async fn disks(host: &StorageHost, name: &PoolName, zpool: &str, stor
     assert_eq!(disk.starts_with("/dev/zvol"), Path::new("/dev/zfs").exists(), "{}", disk.display());
 
     let old = new().id;
-    let (dataset, mount) = (format!("{zpool}/instances/{old}"), host.pool_dir(name).join(format!("instances/{old}")));
+    let dataset = format!("{zpool}/instances/{old}");
+    let mount = host.pool_dir(name).join(format!("instances/{old}"));
     let properties = [
         "canmount=noauto".to_owned(),
         format!("mountpoint={}", mount.display()),
@@ -40,7 +41,8 @@ pub(crate) async fn disks(host: &StorageHost, name: &PoolName, zpool: &str, stor
     let write = |text: &str| std::fs::write(&file, text.repeat(1 << 20)).unwrap();
     write("a");
     assert_eq!(disk_of(store.volumes.open(old).await?), file);
-    let (taken, copy) = (SnapshotId(uuid::Uuid::new_v4()), new());
+    let taken = SnapshotId(uuid::Uuid::new_v4());
+    let copy = new();
     store.snapshots.take(old, taken).await?;
     write("b");
     store.streams.copy(old, &Selection::of(Point::Now), &copy, &Progress::new()).await?;

@@ -42,7 +42,8 @@ fn on_this_host() -> Result<[Sample; 2]> {
 
 fn on_an_emulated_host() -> Result<[Sample; 2]> {
     let files = &[std::env::current_exe()?, basaltd().to_owned(), basalt().to_owned()];
-    let (command, limit) = ("BASALT_BIN_DIR=/job /job/bench apparmor", Duration::from_secs(900));
+    let command = "BASALT_BIN_DIR=/job /job/bench apparmor";
+    let limit = Duration::from_secs(900);
     let output = vm::run(&Job { name: "bench", kind: Kind::Kvm, files, command, devices: &[], limit })?;
     let times = output.lines().find_map(|line| line.strip_prefix(TIMES)).context("the output has no start times")?;
     Ok(serde_json::from_str::<[Vec<f64>; 2]>(times)?.map(Sample))

@@ -26,7 +26,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
 
 /// Creates the stopped container `b`, and returns the directory of its volume.
 fn filled_container(bed: &Testbed) -> Result<String> {
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let image = bed.dir().join("busybox.tar.gz");
     basalt_tests::image::busybox(&image)?;
     node.basalt(&["image", "import", image.to_str().context("a plain path")?, "--alias", "busybox"])?;
@@ -50,13 +51,18 @@ fn synced(step: &dyn Fn() -> Result<()>) -> Result<Vec<f64>> {
 fn files(report: &mut Report) -> Result<()> {
     println!("backups: one node, a `dir` pool");
     let bed = Testbed::cluster(&Options::real(1))?;
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let path = |name: &str| bed.dir().join(name).to_str().map(str::to_owned).context("a plain path");
-    let (ours, theirs, unpacked) = (path("ours.tar")?, path("theirs.tar")?, path("unpacked")?);
+    let ours = path("ours.tar")?;
+    let theirs = path("theirs.tar")?;
+    let unpacked = path("unpacked")?;
     let volume = &filled_container(&bed)?;
 
-    let (mut exports, mut packs) = (Vec::new(), Vec::new());
-    let (mut imports, mut unpacks) = (Vec::new(), Vec::new());
+    let mut exports = Vec::new();
+    let mut packs = Vec::new();
+    let mut imports = Vec::new();
+    let mut unpacks = Vec::new();
     for _ in 0..ROUNDS {
         for file in [&ours, &theirs] {
             host::try_run(&["rm", "-f", file]);

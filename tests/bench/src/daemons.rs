@@ -68,11 +68,14 @@ impl Daemons {
 
     /// Measures `work`, which returns how many operations it has done.
     pub(super) fn throughput(&self, work: impl FnOnce() -> Result<usize>) -> Result<Throughput> {
-        let (before, begun) = (self.cpu()?, Instant::now());
+        let before = self.cpu()?;
+        let begun = Instant::now();
         let operations = f64::from(u32::try_from(work()?)?);
-        let (took, used) = (begun.elapsed(), self.cpu()?.saturating_sub(before));
+        let took = begun.elapsed();
+        let used = self.cpu()?.saturating_sub(before);
         ensure!(operations > 0.0, "no operation succeeded");
-        let (rate, cpu) = (operations / took.as_secs_f64(), used.as_secs_f64() * 1000.0 / operations);
+        let rate = operations / took.as_secs_f64();
+        let cpu = used.as_secs_f64() * 1000.0 / operations;
         Ok(Throughput { operations, rate, cpu })
     }
 

@@ -142,7 +142,8 @@ fn client_start(report: &mut Report, sides: &Sides) -> Result<()> {
 /// entries follow the last snapshot, and that differs between two clusters.
 fn agent_start(report: &mut Report, sides: &Sides) -> Result<()> {
     let [_, theirs] = sides.both();
-    let (node, last) = (theirs.follower(), format!("/1.0/instances/s{}", FEW * CREATED - 1));
+    let node = theirs.follower();
+    let last = format!("/1.0/instances/s{}", FEW * CREATED - 1);
     sides.compare(report, &format!("start of the agent, {INSTANCES} instances"), 2 * MANY, |side, _| {
         node.kill();
         node.install(side.programs());

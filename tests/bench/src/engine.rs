@@ -46,7 +46,8 @@ pub(crate) fn starts(bed: &Testbed, rounds: usize) -> Result<[Sample; 2]> {
     let copy = bed.dir().join("bare.conf");
     std::fs::write(&copy, bare_config(node)?).context("copy the configuration")?;
     api.act("bench", "stop", true)?;
-    let (mut ours, mut bare) = (Sample::default(), Sample::default());
+    let mut ours = Sample::default();
+    let mut bare = Sample::default();
     for round in 0..rounds {
         if round % 2 == 0 {
             ours.push_time(start_by_api(&api)?);
@@ -114,7 +115,8 @@ fn create(report: &mut Report, node: &Node) -> Result<()> {
 
 /// Creates empty instances with so many clients, `each` as many, and deletes them. Only the creations are measured.
 fn creations(node: &Node, clients: usize, each: usize, prefix: &str) -> Result<Throughput> {
-    let (api, count) = (node.api(), clients * each);
+    let api = node.api();
+    let count = clients * each;
     let create = |n| api.create(&format!("{prefix}-{n}"), "", None, &Value::Null).map(drop);
     let throughput = Daemons::of([node]).throughput(|| in_parallel(clients, count, create).map(|()| count))?;
     in_parallel(clients, count, |n| api.delete(&format!("{prefix}-{n}")).map(drop))?;

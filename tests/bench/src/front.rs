@@ -149,7 +149,8 @@ fn many_running(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> 
         String::from_utf8(response.bytes).context("a scrape is text")
     };
     let figure = "metrics, 40 running";
-    let (mut theirs, mut cached_until) = (None, Instant::now());
+    let mut theirs = None;
+    let mut cached_until = Instant::now();
     let samples = comparison.measure(2, |side| {
         if side.is_incus {
             std::thread::sleep(cached_until.saturating_duration_since(Instant::now()));

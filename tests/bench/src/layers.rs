@@ -32,7 +32,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
         report.skip("layers", &error.to_string());
         return Ok(());
     }
-    let (runtime, directory) = (Runtime::new().context("start a runtime")?, tempfile::tempdir_in("/var/tmp")?);
+    let runtime = Runtime::new().context("start a runtime")?;
+    let directory = tempfile::tempdir_in("/var/tmp")?;
     let host = StorageHost::open(directory.path(), Arc::new(HostRunner))?;
     let store = runtime.block_on(open_pool(&host, &PoolName::new("bench")?, PoolKind::Dir, &BTreeMap::new()))?;
     let mut samples = FIGURES.map(|_| [Sample::default(), Sample::default()]);
@@ -52,7 +53,10 @@ pub fn measure(report: &mut Report) -> Result<()> {
 /// The times of [`FIGURES`].
 fn steps(runtime: &Runtime, store: &Store, layered: bool) -> Result<[Vec<f64>; 3]> {
     let new = || NewVolume { layered, ..NewVolume::root(InstanceId(Uuid::new_v4()), Epoch(1), Content::Block, None) };
-    let (volume, copy, now, progress) = (new(), new(), Selection::of(Point::Now), Progress::new());
+    let volume = new();
+    let copy = new();
+    let now = Selection::of(Point::Now);
+    let progress = Progress::new();
     let write = |options: &str| {
         let (file, format) = runtime.block_on(written(store, volume.id))?;
         // With native AIO, `qemu-img bench` of QEMU 10.0 overflows its stack on writes that extend the file.

@@ -24,7 +24,8 @@ pub fn latencies(api: &Api, instance: &str, count: usize, writes: usize) -> Resu
     for _ in 0..count {
         let stream = open(api)?;
         sockets.push(stream.get_ref().try_clone().context("a second handle")?);
-        let (sender, source) = (sender.clone(), format!("/1.0/instances/{instance}"));
+        let sender = sender.clone();
+        let source = format!("/1.0/instances/{instance}");
         std::thread::spawn(move || listen(stream, &source, &sender));
     }
     let mut times = Sample::default();

@@ -54,10 +54,12 @@ pub fn measure(report: &mut Report) -> Result<()> {
 fn costs(members: u8) -> Result<Costs> {
     println!("{members} members, {INSTANCES} instances");
     let bed = Testbed::cluster(&Options::fake(members.into()))?;
-    let (api, daemons) = (bed.leader()?.api(), Daemons::of(&bed.nodes));
+    let api = bed.leader()?.api();
+    let daemons = Daemons::of(&bed.nodes);
     window::create_instances(&api, INSTANCES, None)?;
     std::thread::sleep(SETTLE);
-    let (before, begun) = (daemons.cpu()?, Instant::now());
+    let before = daemons.cpu()?;
+    let begun = Instant::now();
     std::thread::sleep(IDLE);
     let idle = daemons.cpu()?.saturating_sub(before).div_duration_f64(begun.elapsed()) * 100.0 / f64::from(members);
     let mut writes = Vec::new();

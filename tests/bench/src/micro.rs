@@ -28,7 +28,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     }
     let bare = alone(report)?;
     let bed = Testbed::cluster(&Options::real(2))?;
-    let (kernel, api) = (bed.dir().join("kernel"), bed.nodes[0].api());
+    let kernel = bed.dir().join("kernel");
+    let api = bed.nodes[0].api();
     monitor::write_kernel(&kernel, IDLE)?;
     let config = json!({ "vm.engine": "micro", "vm.kernel": kernel, "limits.memory": MEMORY.to_string() });
     let root = json!({ "type": "disk", "path": "/", "pool": "default", "size": "16MiB" });
@@ -53,8 +54,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     report.check("creation and start of a microVM, the agent's part", &share, "ms", Target::AtMost(20.0));
     let mut blackouts = Sample::default();
     for node in bed.nodes.iter().cycle().skip(1).take(ROUNDS) {
-        let (path, live) =
-            (format!("/1.0/instances/m?target={}", node.name), json!({ "migration": true, "live": true }));
+        let path = format!("/1.0/instances/m?target={}", node.name);
+        let live = json!({ "migration": true, "live": true });
         blackouts.push_time(blackout(&bed, || api.run("POST", &path, &live).map(drop))?);
     }
     report.check("move of a microVM, blackout", &blackouts, "ms", Target::AtMost(50.0));
@@ -142,7 +143,9 @@ fn blackout(bed: &Testbed, work: impl FnOnce() -> Result<()> + Send) -> Result<D
         monitor::ask::<Status>(directory, &Request::Status, None).is_ok_and(|it| it.stage == Stage::Running)
     };
     std::thread::scope(|scope| {
-        let (work, mut seen, mut longest) = (scope.spawn(work), Instant::now(), Duration::ZERO);
+        let work = scope.spawn(work);
+        let mut seen = Instant::now();
+        let mut longest = Duration::ZERO;
         while !work.is_finished() {
             std::thread::sleep(POLL);
             let is_running = directories().iter().any(|directory| runs(directory));

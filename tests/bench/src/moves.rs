@@ -19,7 +19,8 @@ const MOVES: usize = 5;
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("moves: three nodes, `dir` pools");
     let bed = Testbed::cluster(&Options::real(3))?;
-    let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let file = bed.dir().join("busybox.tar.gz");
     basalt_tests::image::busybox(&file)?;
     first.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
@@ -28,7 +29,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let fill = format!("dd if=/dev/urandom of=/data bs=1M count={MIB} && sync && sha256sum /data");
     let sum = first.basalt(&["exec", "m", "--", "sh", "-c", &fill])?;
     api.act("m", "stop", true)?;
-    let (mut moves, mut copies) = (Sample::default(), Sample::default());
+    let mut moves = Sample::default();
+    let mut copies = Sample::default();
     for round in 1..=MOVES {
         let target = &bed.nodes[round % 3].name;
         let body = json!({"name": "m", "migration": true});
@@ -46,7 +48,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
 
 /// Copies a file of that size within one directory, and syncs the copy.
 fn plain_copy(dir: &Path) -> Result<Vec<f64>> {
-    let (from, to) = (dir.join("copy-from"), dir.join("copy-to"));
+    let from = dir.join("copy-from");
+    let to = dir.join("copy-to");
     if !from.exists() {
         let mut random = std::fs::File::open("/dev/urandom").context("random data")?.take((MIB as u64) << 20);
         let mut file = std::fs::File::create(&from).context("a file to copy")?;

@@ -63,7 +63,8 @@ struct Samples {
 async fn measure_once(server: &Server, state: &Arc<ClusterState>, samples: &mut Samples) -> Result<()> {
     let live = connect(server).await?;
     let owner = state.cluster_id;
-    let (mut reconciler, mut desired) = (Reconciler::new(owner), Desired::new(owner));
+    let mut reconciler = Reconciler::new(owner);
+    let mut desired = Desired::new(owner);
     let view = |version: u64| StateView::new(Version(version), Arc::clone(state));
     let before = cpu_time()?;
     let pass = reconciler.pass(&live, desired.look(&view(1)), 1).await?;
@@ -125,7 +126,8 @@ impl Server {
         let local = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         host::run(&["ovsdb-tool", "create-cluster", &at("nb.db"), SCHEMA, &format!("tcp:{local}")])?;
         let remote = format!("--remote=punix:{}", at("sock"));
-        let (ctl, log) = (format!("--unixctl={}", at("ctl")), format!("--log-file={}", at("log")));
+        let ctl = format!("--unixctl={}", at("ctl"));
+        let log = format!("--log-file={}", at("log"));
         let mut command = Command::new("ovsdb-server");
         command.args([at("nb.db"), remote, ctl, log]);
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;

@@ -46,7 +46,8 @@ fn compare_with_socket(report: &mut Report, runtime: &Runtime, in_flight: usize)
     let server = Server::start(&["create"])?;
     let session = server.session()?;
     let mut socket = Plain::connect(&server.socket())?;
-    let (mut ours, mut plain) = (Sample::default(), Sample::default());
+    let mut ours = Sample::default();
+    let mut plain = Sample::default();
     // A warm-up of each side, not measured.
     runtime.block_on(by_session(&session, in_flight))?;
     socket.transactions(in_flight)?;
@@ -107,7 +108,8 @@ impl Plain {
     }
 
     fn transactions(&mut self, in_flight: usize) -> Result<()> {
-        let (mut sent, mut completed) = (0, 0);
+        let mut sent = 0;
+        let mut completed = 0;
         while completed < BATCH {
             while sent < BATCH && sent < completed + in_flight {
                 self.id += 1;
@@ -125,7 +127,8 @@ impl Plain {
 
     /// Reads until a response is complete, and returns how many are. None of their strings contains a brace.
     fn read_responses(&mut self) -> Result<usize> {
-        let (mut depth, mut ended) = (0_usize, 0);
+        let mut depth = 0_usize;
+        let mut ended = 0;
         loop {
             let bytes = self.stream.read(&mut self.buffer).context("read")?;
             ensure!(bytes > 0, "the server closed the connection");
@@ -154,13 +157,15 @@ async fn reconnect(report: &mut Report) -> Result<()> {
     let reader = server.session()?;
     let columns = ["name", "type", "addresses", "port_security", "options", "external_ids"];
     let mut monitor = reader.monitor(vec![MonitorTable::new("Logical_Switch_Port", &columns)]);
-    let (mut share, mut cpu) = (Sample::default(), Sample::default());
+    let mut share = Sample::default();
+    let mut cpu = Sample::default();
     let before = cpu_time()?;
     monitor.loaded(60 * SECOND).await?;
     cpu.push_time(cpu_time()?.saturating_sub(before));
     let full = reader.counts().received;
     for _ in 0..RECONNECTS {
-        let (counts, epoch) = (reader.counts(), monitor.snapshot().map_or(0, |tables| tables.epoch()));
+        let counts = reader.counts();
+        let epoch = monitor.snapshot().map_or(0, |tables| tables.epoch());
         server.restart()?;
         let rows =
             monitor.until(60 * SECOND, |t| (t.epoch() > epoch).then(|| t.table("Logical_Switch_Port").len())).await?;

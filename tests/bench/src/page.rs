@@ -27,7 +27,8 @@ fn section(part: &str, run: &str, rows: &[Row]) -> String {
 
 /// Puts `section` between the comments of the part. A part that has none yet goes to the end.
 fn merge(page: &str, part: &str, section: &str) -> Result<String> {
-    let (begin, end) = (format!("<!-- begin {part} -->"), format!("<!-- end {part} -->"));
+    let begin = format!("<!-- begin {part} -->");
+    let end = format!("<!-- end {part} -->");
     let places = |mark: &str| page.match_indices(mark).map(|(at, _)| at).collect::<Vec<_>>();
     match (&places(&begin)[..], &places(&end)[..]) {
         ([], []) => Ok(format!("{}\n\n{begin}\n{section}{end}\n", page.trim_end())),
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn damaged_comments_are_refused() {
-        let (begin, end) = ("<!-- begin raft -->", "<!-- end raft -->");
+        let begin = "<!-- begin raft -->";
+        let end = "<!-- end raft -->";
         for page in [PAGE.replace(end, ""), PAGE.replace(begin, ""), PAGE.repeat(2), format!("{end}\n{begin}\n")] {
             assert!(merge(&page, "raft", "new\n").is_err(), "{page}");
         }
@@ -70,7 +72,9 @@ mod tests {
     fn rows_become_a_table_in_the_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, PAGE).unwrap();
-        let (figure, result, target) = ("a | b".into(), "2 ms".into(), "≤ 1 ms".into());
+        let figure = "a | b".into();
+        let result = "2 ms".into();
+        let target = "≤ 1 ms".into();
         let row = Row { figure, result, target, verdict: Some(Verdict::Missed), busy: Some(0.8) };
         write(file.path(), "raft", "Today.", &[row]).unwrap();
         let table = "\n### raft\n\nToday.\n\n| figure | result | target | verdict | machine |\n|---|---|---|---|---|\n\

@@ -12,7 +12,8 @@ pub type Verdict = Result<(), String>;
 /// must have one in ours (null does not count). Fields are named by path. Array elements and members of [`FREE`]
 /// objects (configuration, devices, interfaces) have no name of their own.
 pub fn lists(ours: &Value, theirs: &Value) -> Verdict {
-    let (mine, other) = (ours.as_array().map_or(0, Vec::len), theirs.as_array().map_or(0, Vec::len));
+    let mine = ours.as_array().map_or(0, Vec::len);
+    let other = theirs.as_array().map_or(0, Vec::len);
     if mine != other {
         return Err(format!("{mine} objects against {other}"));
     }
@@ -21,13 +22,15 @@ pub fn lists(ours: &Value, theirs: &Value) -> Verdict {
 
 /// Like [`lists`], for one object.
 pub fn objects(ours: &Value, theirs: &Value) -> Verdict {
-    let (mine, other) = (paths(ours), paths(theirs));
+    let mine = paths(ours);
+    let other = paths(theirs);
     verdict(other.difference(&mine).cloned().collect())
 }
 
 /// Compares two scrapes: ours must have every metric about instances that theirs has, for the same number of instances.
 pub fn metrics(ours: &str, theirs: &str) -> Verdict {
-    let (mine, other) = (samples(ours), samples(theirs));
+    let mine = samples(ours);
+    let other = samples(theirs);
     verdict(other.difference(&mine).cloned().collect())
 }
 

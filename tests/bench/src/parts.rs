@@ -71,7 +71,9 @@ pub fn run(only: &str) -> Result<()> {
         Some(share) => println!("THE MACHINE IS BUSY: others use {:.0} % of a core; rows are marked", share * 100.0),
         None => println!("the host is idle; rows are marked if it becomes busy"),
     }
-    let (mut done, mut durations, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut durations = Vec::new();
+    let mut failures = Vec::new();
     for part @ (name, _) in parts {
         let mut report = Report::new(watch.clone());
         let begun = Instant::now();

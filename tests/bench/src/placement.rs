@@ -49,7 +49,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
 
 /// Returns equal members in ten failure domains, with a pool and a network that the default profile uses.
 fn cluster() -> Result<ClusterState> {
-    let (mut state, mut pool) = (ClusterState::default(), testing::pool("default"));
+    let mut state = ClusterState::default();
+    let mut pool = testing::pool("default");
     state.apply(&Command::Cluster(ClusterCommand::Init(Box::new(testing::init()))))?;
     for number in 1..=u64::from(MEMBERS) {
         let mut member = testing::member(NodeId(number), &format!("node{number}"));
@@ -72,8 +73,8 @@ fn cluster() -> Result<ClusterState> {
 /// Creates all instances, and places each `batch` before the next one is created.
 fn fill(state: &mut ClusterState, batch: u32) -> Result<()> {
     let pool_free = [("default".to_owned(), DISK)].into();
-    let (heartbeats, mut ledger) =
-        (Idle(Load { memory_available: MEMORY, pool_free, ..Load::default() }), Ledger::default());
+    let heartbeats = Idle(Load { memory_available: MEMORY, pool_free, ..Load::default() });
+    let mut ledger = Ledger::default();
     for round in 0..INSTANCES / batch {
         for number in round * batch..(round + 1) * batch {
             state.apply(&Command::Instance(InstanceCommand::Create(Box::new(instance(number)))))?;

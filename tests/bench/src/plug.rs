@@ -21,7 +21,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("hot-plug: one node, dir pool");
     let bed = Testbed::cluster(&Options::real(1))?;
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
     node.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;

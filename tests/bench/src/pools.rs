@@ -52,14 +52,18 @@ fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &
     let state = bed.dir().join("state");
     std::fs::create_dir(&state).context("a state directory")?;
     let host = StorageHost::open(&state, Arc::new(HostRunner))?;
-    let (name, config) = (PoolName::new("bench")?, BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]));
+    let name = PoolName::new("bench")?;
+    let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let store = runtime.block_on(open_pool(&host, &name, kind, &config))?;
     let (image, files) = runtime.block_on(testing::image(&state.join("images")))?;
     runtime.block_on(store.images.ensure(&image, &files, &Progress::new()))?;
-    let (place, zpool) = (host.pool_dir(&name), format!("basalt-{}-{name}", host.member));
-    let (mut steps, mut beyond) = (STEPS.map(|_| Sample::default()), STEPS.map(|_| Sample::default()));
+    let place = host.pool_dir(&name);
+    let zpool = format!("basalt-{}-{name}", host.member);
+    let mut steps = STEPS.map(|_| Sample::default());
+    let mut beyond = STEPS.map(|_| Sample::default());
     for round in 0..ROUNDS {
-        let (volume, snapshot) = (VolumeId(Uuid::new_v4()), SnapshotId(Uuid::new_v4()));
+        let volume = VolumeId(Uuid::new_v4());
+        let snapshot = SnapshotId(Uuid::new_v4());
         let ours = [
             timed(|| {
                 Ok(runtime.block_on(make_files(&store, volume, Epoch(1), Origin::Image(&image), None)).map(drop)?)
@@ -94,7 +98,8 @@ fn run(line: &str) -> Result<()> {
 /// The times of the commands that an operator would type for [`STEPS`].
 fn on_btrfs(pool: &Path, image: &str, name: &str) -> Result<[Vec<f64>; 3]> {
     let pool = pool.display();
-    let (volume, snapshot) = (format!("{pool}/{name}"), format!("{pool}/{name}-snapshot"));
+    let volume = format!("{pool}/{name}");
+    let snapshot = format!("{pool}/{name}-snapshot");
     Ok([
         timed(|| run(&format!("btrfs subvolume snapshot {pool}/images/{image} {volume}")))?,
         timed(|| run(&format!("btrfs subvolume snapshot -r {volume} {snapshot}")))?,
@@ -107,7 +112,8 @@ fn on_btrfs(pool: &Path, image: &str, name: &str) -> Result<[Vec<f64>; 3]> {
 
 /// The same for ZFS.
 fn on_zfs(zpool: &str, pool: &Path, image: &str, name: &str) -> Result<[Vec<f64>; 3]> {
-    let (dataset, mount) = (format!("{zpool}/{name}"), pool.join(name));
+    let dataset = format!("{zpool}/{name}");
+    let mount = pool.join(name);
     let origin = format!("{zpool}/images/{image}@readonly");
     Ok([
         timed(|| run(&format!("zfs clone -o mountpoint={} {origin} {dataset}", mount.display())))?,

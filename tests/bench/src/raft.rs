@@ -101,7 +101,8 @@ impl Puts {
         etcd.signal(Signal::SIGSTOP)?;
         bed.nodes.iter().try_for_each(Node::thaw)?;
         wait_writable(bed)?;
-        let (leader, daemons) = (bed.leader()?.api(), Daemons::of(&bed.nodes));
+        let leader = bed.leader()?.api();
+        let daemons = Daemons::of(&bed.nodes);
         let syncs = || anyhow::Ok(daemons::metrics(&bed.nodes, "basalt_raft_fsync_seconds_count")?.iter().sum::<f64>());
         let before = syncs()?;
         let window = window::patches(&leader, &daemons, clients)?;
@@ -115,7 +116,8 @@ impl Puts {
     fn add_etcd(&mut self, bed: &Testbed, etcd: &Etcd, clients: usize, runtime: &Runtime) -> Result<()> {
         bed.nodes.iter().try_for_each(Node::freeze)?;
         etcd.signal(Signal::SIGCONT)?;
-        let (leader, daemons) = (&etcd.members[runtime.block_on(etcd.leader())?], etcd.daemons());
+        let leader = &etcd.members[runtime.block_on(etcd.leader())?];
+        let daemons = etcd.daemons();
         let before = etcd.syncs()?;
         let window = Window::of(&daemons, || runtime.block_on(etcd_puts(leader, clients)))?;
         self.etcd_syncs.push((etcd.syncs()? - before) / window.throughput.operations);
@@ -129,7 +131,8 @@ impl Puts {
 
     fn report(&self, report: &mut Report, clients: usize, target: Target) {
         let name = |detail: &str| format!("put, {clients} client(s){detail}");
-        let (ours, etcd) = (&self.ours, &self.etcd);
+        let ours = &self.ours;
+        let etcd = &self.etcd;
         ours.ratio(report, &name(""), ("etcd", etcd), Some(target));
         report.ratio((&name(": p50"), "ms"), &ours.p50, ("etcd", &etcd.p50), None);
         report.ratio((&name(": p99"), "ms"), &ours.p99, ("etcd", &etcd.p99), Target::AtMost(1.0));
@@ -180,7 +183,8 @@ async fn etcd_failover(etcd: &mut Etcd) -> Result<Duration> {
     etcd.members[leader].kill();
     let mut probes = JoinSet::new();
     while begun.elapsed() < RECOVERY {
-        let (channel, request) = (channel.clone(), etcd::Put { key: b"after".to_vec(), value: b"1".to_vec() });
+        let channel = channel.clone();
+        let request = etcd::Put { key: b"after".to_vec(), value: b"1".to_vec() };
         probes.spawn(async move { etcd::put(&channel, request).await.map(|()| begun.elapsed()) });
         tokio::time::sleep(PROBE_EVERY).await;
         if let Some(took) = std::iter::from_fn(|| probes.try_join_next()).flatten().flatten().min() {
@@ -191,7 +195,8 @@ async fn etcd_failover(etcd: &mut Etcd) -> Result<Duration> {
 }
 
 fn failovers(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (mut killed, mut frozen) = (Sample::default(), Sample::default());
+    let mut killed = Sample::default();
+    let mut frozen = Sample::default();
     for _ in 0..FAILOVERS {
         killed.push_time(failover(bed, true)?);
         frozen.push_time(failover(bed, false)?);

@@ -106,9 +106,11 @@ impl Report {
     /// Adds a figure that was measured in pairs, ours first: the median of their ratios, with its confidence interval. A
     /// change of the host's speed affects both values of a pair, so this shows smaller differences than [`Report::ratio`].
     pub fn pairs(&mut self, figure: (&str, &str), samples: &[Sample; 2], name: &str, target: Target) {
-        let ((figure, unit), [ours, theirs]) = (figure, samples);
+        let (figure, unit) = figure;
+        let [ours, theirs] = samples;
         let ratios = ratios(ours, theirs);
-        let (ratio, [low, high]) = (ratios.median(), ratios.median_interval());
+        let ratio = ratios.median();
+        let [low, high] = ratios.median_interval();
         self.add_raw(figure, ours, unit);
         self.add_raw(&format!("{figure}, {name}"), theirs, unit);
         let result = format!("{ratio:.2}x [{low:.2}, {high:.2}]: {}; {name}: {}", ours.text(unit), theirs.text(unit));

@@ -50,7 +50,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     others[VOTERS - 1..].iter().try_for_each(|node| first.admit(node))?;
     bed.wait_online(AGENTS)?;
 
-    let (spare, count) = (LightMembers::new(&bed)?, MEMBERS - AGENTS - 1);
+    let spare = LightMembers::new(&bed)?;
+    let count = MEMBERS - AGENTS - 1;
     spare.join(&first.api(), count)?;
     let joins = Daemons::of([bed.leader()?]).throughput(|| {
         in_parallel(4, count, |number| spare.join(&first.api(), number))?;
@@ -58,7 +59,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     })?;
     report.note("join, 4 at once", &Sample::one(joins.rate), "/s");
     report.note("join: the leader's CPU of each", &Sample::one(joins.cpu), "ms");
-    let (leader, learner) = (bed.leader()?, bed.nodes.last().context("no nodes")?);
+    let leader = bed.leader()?;
+    let learner = bed.nodes.last().context("no nodes")?;
     let heartbeats = idle(leader)?;
     report.note("idle: CPU of the leader", &heartbeats, "% of a core");
     report.note("idle: CPU of a learner", &idle(learner)?, "% of a core");
@@ -117,7 +119,8 @@ fn commits(leader: &Node) -> Result<Series> {
 /// Per cent of a core that an agent uses without requests.
 fn idle(node: &Node) -> Result<Sample> {
     let daemon = Daemons::of([node]);
-    let (before, begun) = (daemon.cpu()?, Instant::now());
+    let before = daemon.cpu()?;
+    let begun = Instant::now();
     std::thread::sleep(IDLE);
     Ok(Sample::one(daemon.cpu()?.saturating_sub(before).div_duration_f64(begun.elapsed()) * 100.0))
 }
@@ -134,7 +137,8 @@ fn is_settled(api: &Api) -> Result<()> {
 
 /// Kills the leader's agent. All other members must find the next one before they count as offline.
 fn lose_leader(report: &mut Report, bed: &Testbed, spare: &LightMembers) -> Result<()> {
-    let (leader, api) = (bed.leader()?, bed.follower()?.api());
+    let leader = bed.leader()?;
+    let api = bed.follower()?.api();
     leader.kill();
     let begun = Instant::now();
     wait::until("a commit", LIMIT, || window::patch_times(&api, 0, 1).map(Some))?;

@@ -64,7 +64,8 @@ fn remove(api: &Api, name: &str) -> Result<()> {
 }
 
 fn operations(report: &mut Report, node: &Node) -> Result<()> {
-    let (api, copy) = (node.api(), json!({"name": "copy", "source": {"type": "copy", "source": "c"}}));
+    let api = node.api();
+    let copy = json!({"name": "copy", "source": {"type": "copy", "source": "c"}});
     // The first launch unpacks the image.
     launch(node, "c", "default", &json!({}))?;
     remove(&api, "c")?;
@@ -114,7 +115,8 @@ fn outage(report: &mut Report, node: &Node, ceph: &Ceph) -> Result<()> {
 }
 
 fn live_migration(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
     let api = first.api().timeout(migration::BOOT);
     migration::launch_vm(bed, VM, first, &migration::SMALL)?;
     super::vms::remark_on_accelerator(report, first);
@@ -139,10 +141,12 @@ fn live_migration(report: &mut Report, bed: &Testbed) -> Result<()> {
 
 /// From the loss of a member until the others run all its containers.
 fn failover(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (lost, config) = (bed.follower()?, json!({"replication.failover": "true"}));
+    let lost = bed.follower()?;
+    let config = json!({"replication.failover": "true"});
     in_parallel(2, LOST, |n| launch(lost, &format!("f{n}"), "default", &config))?;
     migration::wait_for_guard(lost)?;
-    let (api, begun) = (migration::beside(bed, lost), Instant::now());
+    let api = migration::beside(bed, lost);
+    let begun = Instant::now();
     lost.lose_power()?;
     wait::until_true("other members run the containers", LIMIT, || {
         // Frequent lists would take CPU time from the failover.

@@ -36,7 +36,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     window::create_instances(&bed.nodes[0].api(), INSTANCES, None)?;
     let daemons = Daemons::of(&bed.nodes);
     let term = || anyhow::Ok(daemons::metrics(&bed.nodes, "basalt_raft_term")?.into_iter().fold(0.0, f64::max));
-    let (first_term, work) = (term()?, Work::default());
+    let first_term = term()?;
+    let work = Work::default();
     let mut early = Sample::default();
     let throughput = daemons.throughput(|| {
         for minute in 1..=minutes {
@@ -72,7 +73,8 @@ impl Work {
         in_parallel(CLIENTS, CLIENTS, |client| {
             while Instant::now() < end {
                 let number = self.begun.fetch_add(1, Ordering::Relaxed);
-                let (api, name) = (bed.nodes[number % bed.nodes.len()].api(), format!("r{number}"));
+                let api = bed.nodes[number % bed.nodes.len()].api();
+                let name = format!("r{number}");
                 if let Err(error) = round(&api, &name, &format!("k{client}")) {
                     if self.failed.fetch_add(1, Ordering::Relaxed) < ERRORS_SHOWN {
                         eprintln!("  round {number}: {error:#}");

@@ -20,7 +20,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     println!("default network: two nodes, one container on each");
     let bed = Testbed::cluster(&Options::real(2))?;
     migration::import_busybox(&bed)?;
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
     let sender = guest(first, second, 1)?;
     let receiver = guest(second, first, 2)?;
     let reach = ["exec", "c1", "--", "ping", "-c", "1", "-W", "1", "c2"];
@@ -45,7 +46,8 @@ fn guest(node: &Node, other: &Node, number: u8) -> Result<i64> {
     let name = format!("c{number}");
     node.basalt(&["launch", "busybox", &name, "--target", &node.name])?;
     let pid = node.api().get(&format!("/1.0/instances/{name}/state"))?["pid"].as_i64().context("its process")?;
-    let (local, remote) = (node.address, other.address);
+    let local = node.address;
+    let remote = other.address;
     for line in [
         "link add hand up type bridge".to_owned(),
         format!("link add hand-vx mtu 1450 master hand up type vxlan id 77 dstport 4789 local {local} remote {remote}"),

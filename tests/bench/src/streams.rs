@@ -39,7 +39,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
 fn between(report: &mut Report, kind: Kind, name: &str) -> Result<()> {
     println!("streams: two nodes, `{name}` pools");
     let bed = Testbed::cluster(&Options { storage: name.into(), ..Options::real(2) })?;
-    let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let file = bed.dir().join("busybox.tar.gz");
     basalt_tests::image::busybox(&file)?;
     first.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
@@ -48,10 +49,8 @@ fn between(report: &mut Report, kind: Kind, name: &str) -> Result<()> {
     first.basalt(&["exec", "s", "--", "sh", "-c", &fill("/data")])?;
     api.act("s", "stop", true)?;
     let pipe = Pipe::new(kind, bed.dir().join("pipe"))?;
-    let (path, copy) = (
-        format!("/1.0/instances?target={}", bed.nodes[1].name),
-        |refresh: bool| json!({"name": "c", "source": {"type": "copy", "source": "s", "refresh": refresh}}),
-    );
+    let path = format!("/1.0/instances?target={}", bed.nodes[1].name);
+    let copy = |refresh: bool| json!({"name": "c", "source": {"type": "copy", "source": "s", "refresh": refresh}});
     let speeds = alternate([true, false], ROUNDS, |is_ours, round| {
         if is_ours && round > 0 {
             api.delete("c")?;

@@ -82,12 +82,12 @@ pub(super) fn patches(api: &Api, daemons: &Daemons, clients: usize) -> Result<Wi
 /// The same through a member's HTTPS port. Its testbed needs a `host_link`, or the connection takes the default route.
 pub(super) fn tls_patches(node: &Node, client: &tls::Client, daemons: &Daemons, clients: usize) -> Result<Window> {
     let connect = || client.connect(&node.api_address()).map(Connection::over);
-    requests_over((&node.api(), &connect), daemons, clients, &patch)
+    requests_over(&node.api(), &connect, daemons, clients, &patch)
 }
 
 /// Makes `count` such changes as one client.
 pub(super) fn patch_times(api: &Api, client: usize, count: usize) -> Result<()> {
-    one_client((api, api.connect()?), client, |done| done < count, &patch).map(drop)
+    one_client(api, api.connect()?, client, |done| done < count, &patch).map(drop)
 }
 
 fn patch(client: usize, value: String) -> (&'static str, String, Value) {
@@ -103,11 +103,12 @@ pub(super) fn value(number: usize) -> String {
 type BuildRequest = dyn Fn(usize, String) -> (&'static str, String, Value) + Sync;
 
 pub(super) fn requests(api: &Api, daemons: &Daemons, clients: usize, request: &BuildRequest) -> Result<Window> {
-    requests_over((api, &|| api.connect()), daemons, clients, request)
+    requests_over(api, &|| api.connect(), daemons, clients, request)
 }
 
 fn requests_over(
-    (api, connect): (&Api, &(dyn Fn() -> Result<Connection> + Sync)),
+    api: &Api,
+    connect: &(dyn Fn() -> Result<Connection> + Sync),
     daemons: &Daemons,
     clients: usize,
     request: &BuildRequest,
@@ -117,7 +118,7 @@ fn requests_over(
         std::thread::scope(|scope| {
             let running: Vec<_> = (0..clients)
                 .map(|client| {
-                    scope.spawn(move || one_client((api, connect()?), client, |_| Instant::now() < end, request))
+                    scope.spawn(move || one_client(api, connect()?, client, |_| Instant::now() < end, request))
                 })
                 .collect();
             running.into_iter().map(|c| c.join().expect("a client does not panic")).collect()
@@ -127,7 +128,8 @@ fn requests_over(
 
 /// `goes_on` gets the number of requests so far.
 fn one_client(
-    (api, mut connection): (&Api, Connection),
+    api: &Api,
+    mut connection: Connection,
     client: usize,
     goes_on: impl Fn(usize) -> bool,
     request: &BuildRequest,

@@ -62,7 +62,8 @@ impl Ceph {
             .stderr(output)
             .spawn()
             .expect("bash can be started");
-        let (mut ceph, begun) = (Ceph { directory: directory.to_owned(), netns, process }, Instant::now());
+        let mut ceph = Ceph { directory: directory.to_owned(), netns, process };
+        let begun = Instant::now();
         while !directory.join("ready").exists() {
             let is_starting = matches!(ceph.process.try_wait(), Ok(None)) && begun.elapsed().as_secs() < 120;
             assert!(is_starting, "Ceph does not start: {:?}", std::fs::read_to_string(directory.join("output")));

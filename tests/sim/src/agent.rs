@@ -162,7 +162,7 @@ fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
         Step::Host(step) => match execute::execute(world, at, &target, step)? {
             Ok(true) => world.node(at).tasks.get_mut(&id).expect("it was there").next += 1,
             Ok(false) => {}
-            Err(failure) => execute::fail(world, at, &target, (step, failure)),
+            Err(failure) => execute::fail(world, at, &target, step, failure),
         },
     }
     Ok(())

@@ -30,7 +30,8 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
         world.propose(Proposer::Background(id), id, Command::Instance(command));
     }
     moves(world, id);
-    let (view, now) = (world.nodes[&id].replica.state.clone(), Timestamp(world.now));
+    let view = world.nodes[&id].replica.state.clone();
+    let now = Timestamp(world.now);
     for command in basalt_scheduler::evacuations(&view, &NoLoad, &mut Destinations::default(), now) {
         world.propose(Proposer::Background(id), id, command);
     }
@@ -42,7 +43,8 @@ fn moves(world: &mut World, leader: NodeId) {
     let view = world.nodes[&leader].replica.state.clone();
     for instance in view.instances.values() {
         let Some(on_its_way) = instance.placement.moving() else { continue };
-        let (id, target_epoch) = (instance.id, on_its_way.target_epoch);
+        let id = instance.id;
+        let target_epoch = on_its_way.target_epoch;
         let command = match (on_its_way.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
             (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() },

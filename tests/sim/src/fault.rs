@@ -140,7 +140,8 @@ pub(super) fn wrong_epoch(world: &mut World) -> Result<(), String> {
     let known: Vec<InstanceId> = world.log.head().instances.keys().copied().collect();
     let Some(id) = world.pick(&known) else { return Ok(()) };
     let Some(instance) = world.log.head().instances.get(&id) else { return Ok(()) };
-    let (request, present) = (instance.run.request, instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch));
+    let request = instance.run.request;
+    let present = instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch);
     // Not an epoch that a later move may assign: the command would then be valid.
     let epoch = if present == Epoch(0) || world.chance(50) { Epoch(0) } else { Epoch(present.0 + 1_000_000) };
     let command = match world.rng.random_range(0..3) {

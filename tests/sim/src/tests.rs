@@ -70,7 +70,8 @@ fn no_seed_fails() {
 #[test]
 fn runs_are_reproducible() {
     for seed in [3, 1 << 40] {
-        let (first, again) = (run(seed, true), run(seed, true));
+        let first = run(seed, true);
+        let again = run(seed, true);
         match (first, again) {
             (Ok(first), Ok(again)) => assert_eq!(first, again),
             (Err(failure), _) | (_, Err(failure)) => panic!("{failure}"),

@@ -134,7 +134,8 @@ fn import_image(first: &Node, directory: &Path) -> Result<()> {
 /// Kills the agent and the guest of a host. Another one continues from its copies of the container and its volume.
 fn lose_host(bed: &Testbed) -> Result<()> {
     let [first, _, lost] = &bed.nodes[..] else { bail!("three nodes") };
-    let (api, host) = (first.api(), &lost.name);
+    let api = first.api();
+    let host = &lost.name;
     let run = |line: &str| show(first, &line.split(' ').collect::<Vec<_>>());
     heading("Launching db with its data on a storage volume; another host keeps a standby copy of both");
     run(&format!("create busybox db --target {host}"))?;

@@ -164,7 +164,8 @@ impl Cli {
     /// If it fails; the error holds its output.
     pub fn try_run(&self, arguments: &[&str]) -> Result<String> {
         let output = self.output(arguments);
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             bail!("{} {}: {}: {out}{err}", self.client, arguments.join(" "), output.status);
         }
@@ -193,7 +194,8 @@ impl Cli {
     /// If it fails.
     pub fn run_with_input(&self, arguments: &[&str], input: &str) -> String {
         let output = self.output_with_input(arguments, input.as_bytes());
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let out = String::from_utf8_lossy(&output.stdout);
+        let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{} {}: {}: {out}{err}", self.client, arguments.join(" "), output.status);
         out.into_owned()
     }

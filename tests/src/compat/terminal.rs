@@ -51,7 +51,8 @@ impl Terminal {
         drop((on_terminal, slave));
         let master = File::from(master);
         let shown = Arc::new(Mutex::new(Vec::new()));
-        let (mut output, seen) = (master.try_clone().context("share the terminal")?, shown.clone());
+        let mut output = master.try_clone().context("share the terminal")?;
+        let seen = shown.clone();
         let reader = std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             // Reading fails (EIO) once the program's side is closed.
@@ -97,7 +98,8 @@ impl Terminal {
     /// # Errors
     /// If the terminal is closed.
     pub fn resize(&self, columns: u16, rows: u16) -> Result<()> {
-        let (columns, rows) = (columns.to_string(), rows.to_string());
+        let columns = columns.to_string();
+        let rows = rows.to_string();
         host::run(&["stty", "-F", self.path.as_str(), "cols", columns.as_str(), "rows", rows.as_str()]).map(drop)
     }
 

@@ -69,7 +69,8 @@ pub fn all(directory: &Path) -> Result<Vec<Hostile>> {
     std::fs::create_dir_all(&canaries).context("directory of the canaries")?;
     let mut made = Vec::new();
     for (name, attack) in ATTACKS {
-        let (file, canary) = (directory.join(format!("{name}.tar.gz")), canaries.join(name));
+        let file = directory.join(format!("{name}.tar.gz"));
+        let canary = canaries.join(name);
         let mut archive = Archive::create(&file)?;
         if *name != "metadata-symlink" {
             archive.metadata(name)?;

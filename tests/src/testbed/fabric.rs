@@ -121,7 +121,8 @@ impl Fabric {
     /// Creates the namespace of a node and connects it to the bridge.
     pub(super) fn plug(&self, number: usize) -> Result<(String, Ipv4Addr)> {
         let netns = format!("{}-n{number}", self.record.prefix);
-        let (port, address) = (format!("p{number}"), self.address(number));
+        let port = format!("p{number}");
+        let address = self.address(number);
         host::run(&["ip", "netns", "add", &netns])?;
         host::run(&["ip", "-n", &netns, "link", "set", "lo", "up"])?;
         let veth = ["link", "add", "eth0", "netns", &netns, "type", "veth", "peer", "name", &port];

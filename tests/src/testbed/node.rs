@@ -67,7 +67,8 @@ impl Node {
         arguments.extend(options.arguments.iter().cloned());
         let holder = holder::start(&netns)?;
         let programs = Mutex::new(options.programs.clone().unwrap_or_else(|| programs::directory().to_owned()));
-        let (switch, process) = (None, Mutex::new(None));
+        let switch = None;
+        let process = Mutex::new(None);
         Ok(Self { name, netns, address, dir, cgroup, log, fake, storage, arguments, switch, holder, programs, process })
     }
 

@@ -139,7 +139,8 @@ impl Switch {
     pub(super) fn start(dir: &Path, node: Namespaces, tunnel: Ipv4Addr, central: &Central) -> Result<Self> {
         let holder = ["--target".to_owned(), node.holder.to_string(), "--net".into(), "--mount".into()];
         let site = Site::new(dir.join(format!("ovs-{}", node.name)), holder.into())?;
-        let (netns, chassis) = (node.netns, node.name);
+        let netns = node.netns;
+        let chassis = node.name;
         let switch = Self { site, netns, chassis, tunnel, southbound: central.southbound() };
         switch.site.database("conf", &[])?;
         switch.vsctl(&["--no-wait", "init"])?;
@@ -314,7 +315,8 @@ impl Site {
     }
 
     fn database(&self, name: &str, arguments: &[&str]) -> Result<()> {
-        let (file, socket) = (self.file(&format!("{name}.db")), self.file(&format!("{name}.sock")));
+        let file = self.file(&format!("{name}.db"));
+        let socket = self.file(&format!("{name}.sock"));
         if !Path::new(&file).exists() {
             let schema = SCHEMAS.iter().find(|(of, _)| *of == name).context("no such database")?.1;
             self.run("ovsdb-tool", &["create", &file, schema])?;

@@ -18,12 +18,14 @@ fn unusual_files_are_pulled() {
     let dir = scratch.path().to_str().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), dir.to_owned()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::fake(1) }).unwrap();
-    let (node, safe) = (&bed.nodes[0], bed.dir().join("safe"));
+    let node = &bed.nodes[0];
+    let safe = bed.dir().join("safe");
     fs::create_dir(&safe).unwrap();
     run(node, &format!("backup key {dir}/nas.key"));
     run(node, &format!("backup target create nas dir path={}", safe.display()));
     let root = Subject::create(node, "a").root;
-    let (source, latin) = (root.join("odd"), Path::new(OsStr::from_bytes(b"caf\xe9")));
+    let source = root.join("odd");
+    let latin = Path::new(OsStr::from_bytes(b"caf\xe9"));
     fs::create_dir_all(source.join(latin)).unwrap();
     fs::write(source.join(latin).join(latin), "text").unwrap();
     symlink(latin, source.join("link")).unwrap();

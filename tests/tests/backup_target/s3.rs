@@ -24,7 +24,9 @@ fn real_and_faulty_stores() {
         ["--backup-keys", keys.path().to_str().unwrap(), "--image-ca-file", authority.file.to_str().unwrap()];
     let bed =
         Testbed::cluster(&Options { arguments: arguments.map(str::to_owned).to_vec(), ..Options::fake(1) }).unwrap();
-    let (node, netns, address) = (&bed.nodes[0], bed.fabric.netns(), bed.fabric.address(254));
+    let node = &bed.nodes[0];
+    let netns = bed.fabric.netns();
+    let address = bed.fabric.address(254);
     run(node, &format!("backup key {}", keys.path().join("nas.key").display()));
     let login = |secret: &str| {
         let path = keys.path().join("nas.s3");

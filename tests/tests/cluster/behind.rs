@@ -15,7 +15,8 @@ fn is_stale(node: &Node) -> anyhow::Result<bool> {
 fn a_restarted_member_marks_its_answers_until_it_has_caught_up() {
     require!(facility::testbed());
     let bed = cluster(3);
-    let (leader, member) = (bed.leader().unwrap(), bed.follower().unwrap());
+    let leader = bed.leader().unwrap();
+    let member = bed.follower().unwrap();
     for value in ["1", "2"] {
         member.kill();
         write(&leader.api(), "missed", value).unwrap();
@@ -32,7 +33,8 @@ fn a_restarted_member_marks_its_answers_until_it_has_caught_up() {
 fn a_removed_certificate_changes_nothing_through_a_member_that_has_missed_it() {
     require!(facility::testbed());
     let bed = cluster(3);
-    let (leader, member) = (bed.leader().unwrap(), bed.follower().unwrap());
+    let leader = bed.leader().unwrap();
+    let member = bed.follower().unwrap();
     let cli = Cli::new(Client::Basalt, &bed).unwrap();
     cli.trust(member, &compat::token(&bed, "former").unwrap()).unwrap();
     leader.api().create("c1", "", Some(&member.name), &Value::Null).unwrap();

@@ -19,7 +19,8 @@ fn run(node: &Node, line: &str) {
 fn a_leader_whose_cluster_port_is_closed_hands_over() {
     require!(facility::testbed());
     let bed = cluster(3);
-    let (leader, follower) = (bed.leader().unwrap(), bed.follower().unwrap());
+    let leader = bed.leader().unwrap();
+    let follower = bed.follower().unwrap();
     run(leader, "nft add table inet closed");
     run(leader, "nft add chain inet closed input { type filter hook input priority 0 ; }");
     run(leader, "nft add rule inet closed input tcp dport 8444 drop");
@@ -32,7 +33,8 @@ fn a_leader_whose_cluster_port_is_closed_hands_over() {
 fn a_large_change_passes_a_slow_link() {
     require!(facility::testbed().or_else(|| host::which("tc").is_none().then(|| "tc is not installed".into())));
     let bed = cluster(2);
-    let (leader, follower) = (bed.leader().unwrap(), bed.follower().unwrap());
+    let leader = bed.leader().unwrap();
+    let follower = bed.follower().unwrap();
     leader.api().create("c1", "", Some(&leader.name), &Value::Null).unwrap();
     follower.kill();
     // The large ones go into one message, which takes about 6 s.

@@ -22,7 +22,8 @@ fn a_guest_ends_by_itself_or_with_the_reason() {
     let odd_queue = &[0xbb, 0, 0x40, 0, 0xc0, 0x66, 0xc7, 0x43, 0x18, 3, 0, 0x66, 0xc7, 0x43, 0x1c, 1, 0, 0xf4];
     let stopped = "the guest was stopped at its entropy source (00:01.0): the size of queue 0 is 3, not a power of two up to 16\n";
     // ud2, without a handler
-    let (triple_fault, resets) = (&[0x0f, 0x0b], "the guest has reset 10 times in a row: its kernel cannot start\n");
+    let triple_fault = &[0x0f, 0x0b];
+    let resets = "the guest has reset 10 times in a row: its kernel cannot start\n";
     for (code, status, said) in [(power_off, 0, ""), (odd_queue, 1, stopped), (triple_fault, 1, resets)] {
         assert_eq!(Monitor::boot(code).unwrap().end().unwrap(), (Some(status), said.to_owned()));
     }
@@ -41,7 +42,8 @@ fn goes_on(last: &Monitor, next: &Monitor) -> anyhow::Result<()> {
 #[ignore = "needs KVM: make deep"]
 fn copies_go_on_at_the_instruction_where_their_source_was_saved() {
     require!(facility::microvms());
-    let (source, file) = (Monitor::boot(COUNTER).unwrap(), tempfile::tempfile().unwrap());
+    let source = Monitor::boot(COUNTER).unwrap();
+    let file = tempfile::tempfile().unwrap();
     source.printed(10).unwrap();
     source.notify(&Request::Save { limit: None }, Some(file.as_fd())).unwrap();
     for _ in 0..2 {
@@ -61,7 +63,8 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
     let source = Monitor::boot(COUNTER).unwrap();
     source.printed(10).unwrap();
     for is_aborted in [true, false] {
-        let (target, (near, far)) = (Monitor::start(IDLE).unwrap(), UnixStream::pair().unwrap());
+        let target = Monitor::start(IDLE).unwrap();
+        let (near, far) = UnixStream::pair().unwrap();
         std::thread::scope(|scope| {
             let received = scope.spawn(|| target.notify(&Request::Receive, Some(far.as_fd())));
             for all in [true, false] {
@@ -89,7 +92,8 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
 #[ignore = "needs KVM: make deep"]
 fn a_stall_halts_a_guest_for_its_time_and_ends_no_pause() {
     require!(facility::microvms());
-    let (source, (near, mut far)) = (Monitor::boot(COUNTER).unwrap(), UnixStream::pair().unwrap());
+    let source = Monitor::boot(COUNTER).unwrap();
+    let (near, mut far) = UnixStream::pair().unwrap();
     std::thread::spawn(move || std::io::copy(&mut far, &mut std::io::sink()));
     source.ask::<Round>(&Request::SendMemory { all: true }, Some(near.as_fd())).unwrap();
     let stall = || source.notify(&Request::Stall { milliseconds: 1000 }, None).unwrap();

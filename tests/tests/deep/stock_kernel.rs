@@ -13,7 +13,8 @@ fn run(node: &Node, line: &str) -> String {
 #[ignore = "needs AppArmor and VLANs"]
 fn a_container_is_confined_and_has_vlans() {
     let bed = Testbed::cluster(&Options::real(1)).unwrap();
-    let (node, file) = (&bed.nodes[0], bed.dir().join("busybox.tar.gz"));
+    let node = &bed.nodes[0];
+    let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file).unwrap();
     node.basalt(&["image", "import", file.to_str().unwrap(), "--alias", "busybox"]).unwrap();
     run(node, "launch busybox c -c limits.memory=64MiB");

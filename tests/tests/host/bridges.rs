@@ -239,7 +239,8 @@ fn traffic_is_counted_across_restarts_and_limited() {
 fn acls_and_forwards_apply_on_a_bridge_of_one_member() {
     require!(facility::containers());
     let lab = Lab::new();
-    let (node, fabric) = (lab.node(), lab.bed.fabric.netns());
+    let node = lab.node();
+    let fabric = lab.bed.fabric.netns();
     let web = lab.launch("web", &json!({"ipv4.address": "10.77.5.20"}));
     let peer = lab.launch("peer", &Value::Null);
     let outside = lab.bed.fabric.gateway();

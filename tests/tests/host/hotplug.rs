@@ -28,7 +28,8 @@ const REACHES: &str = "for n in 1 2; do ip addr flush dev eth5; ip addr add 10.7
 fn interfaces_change_while_a_container_runs() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     for n in ["1", "2"] {
         node.basalt(&["network", "create", &format!("lab{n}"), &format!("ipv4.address=10.78.{n}.1/24")]).unwrap();
     }
@@ -94,7 +95,8 @@ fn interfaces_change_while_a_container_runs() {
 fn disks_change_while_a_container_runs() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let directory = bed.dir().join("shared");
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(directory.join("file"), "of the host").unwrap();
@@ -122,7 +124,8 @@ fn disks_change_while_a_container_runs() {
 fn a_proxy_leads_into_a_container_while_it_runs() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     // The image has a web server of its own at port 80.
     let serve = "ip link set lo up; mkdir -p /www; echo -n inside > /www/file; busybox httpd -p 127.0.0.1:81 -h /www";
@@ -134,7 +137,8 @@ fn a_proxy_leads_into_a_container_while_it_runs() {
     };
     let works = || leads(8080);
     let add = |name: &str| {
-        let (listen, connect) = ("listen=tcp:127.0.0.1:8080", "connect=tcp:127.0.0.1:81");
+        let listen = "listen=tcp:127.0.0.1:8080";
+        let connect = "connect=tcp:127.0.0.1:81";
         node.basalt(&["config", "device", "add", "c1", name, "proxy", listen, connect])
     };
     add("web").unwrap();
@@ -171,7 +175,8 @@ fn a_proxy_leads_into_a_container_while_it_runs() {
 fn the_size_of_a_running_container_changes_on_zfs() {
     require!(facility::containers().or_else(facility::zfs));
     let bed = cluster(1, "zfs");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     let size = "df -m / | tail -1 | tr -s ' ' | cut -d ' ' -f 2";
     applies(node, &["config", "device", "override", "c1", "root", "size=100MiB"], size, "100\n");

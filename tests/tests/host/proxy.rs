@@ -12,7 +12,8 @@ use super::{TIMEOUT, address, cluster, exec, launch};
 fn a_container_reaches_a_server_of_its_member() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     let path = bed.dir().join("server");
     let server = UnixListener::bind(&path).unwrap();
@@ -59,7 +60,8 @@ fn a_container_reaches_a_server_of_its_member() {
 fn the_firewall_leads_into_a_container_while_it_runs() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     node.basalt(&["network", "create", "lab", "ipv4.address=10.77.6.1/24"]).unwrap();
     let nic = json!({"type": "nic", "name": "eth0", "network": "lab", "ipv4.address": "10.77.6.20"});
     let source = json!({"type": "image", "alias": "busybox"});

@@ -136,7 +136,8 @@ fn names(bed: &Testbed) {
 /// Counts the datagrams that get past the rules of the second member.
 fn only_members_reach_the_tunnel(bed: &Testbed) {
     let [first, second, _] = &bed.nodes[..] else { panic!("three nodes") };
-    let (member, spare) = (second.address, bed.fabric.address(102));
+    let member = second.address;
+    let spare = bed.fabric.address(102);
     let chain = "chain input { type filter hook input priority 0; udp dport 8444 udp length 13 counter; }";
     on(second, &format!("ip address add {spare}/24 dev eth0; nft 'table inet seen {{ {chain}; }}'"));
     let guest = |name: &str| format!("/proc/{}/ns/net", pid(&first.api(), name));
@@ -147,7 +148,8 @@ fn only_members_reach_the_tunnel(bed: &Testbed) {
     try_from(&guest("a"), member);
     try_from(&guest("a"), spare);
     try_from(&guest("b"), member);
-    let (source, gateway) = (first.address, "$(ip -4 route show default | cut -d' ' -f3)");
+    let source = first.address;
+    let gateway = "$(ip -4 route show default | cut -d' ' -f3)";
     let borrow = format!("ip address add {source}/32 dev eth0; ip route add {member} via {gateway} src {source}");
     within(&guest("b"), &format!("{borrow} && {} && ip address del {source}/32 dev eth0", send(member)));
     on(first, &send(member));
@@ -173,7 +175,8 @@ fn filters(bed: &Testbed) {
     let used = ["a", "b", "c"].map(|name| address(&api, name));
     let subnet = used[0].rsplit_once('.').unwrap().0;
     let free = (250..254).map(|last| format!("{subnet}.{last}")).find(|ip| !used.contains(ip)).unwrap();
-    let (to, guest) = (&used[2], format!("/proc/{}/ns/net", pid(&api, "b")));
+    let to = &used[2];
+    let guest = format!("/proc/{}/ns/net", pid(&api, "b"));
     within(&guest, &format!("ip address add {free}/32 dev eth0"));
     for filtered in [false, true] {
         set("b", json!({"security.ipv4_filtering": filtered.to_string()}));
@@ -196,7 +199,8 @@ fn reassigns(bed: &Testbed) {
     let prefix = |key: &str, separator: char| {
         run(bed, &format!("network get basaltbr0 {key}")).rsplit_once(separator).unwrap().0.to_owned()
     };
-    let (v4, v6) = (prefix("ipv4.address", '.'), prefix("ipv6.address", ':'));
+    let v4 = prefix("ipv4.address", '.');
+    let v6 = prefix("ipv6.address", ':');
     let keys = |last: u8| format!("eth0 ipv4.address={v4}.{last} ipv6.address={v6}:{last}");
     let inside = |name: &str, script: &str| within(&format!("/proc/{}/ns/net", pid(&first.api(), name)), script);
     let create = |name: &str, node: &Node| {
@@ -398,7 +402,8 @@ fn routes(bed: &Testbed) {
 }
 
 fn converts(bed: &Testbed) {
-    let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let a = address(&api, "a");
     run(bed, "network set basaltbr0 bridge.scope=member");
     assert!(!pings(bed, "b", &a));
@@ -407,7 +412,8 @@ fn converts(bed: &Testbed) {
     for name in ["d", "gone"] {
         launch(&api, name, Some(&first.name), &Value::Null);
     }
-    let (d, gone) = (address(&api, "d"), address(&api, "gone"));
+    let d = address(&api, "d");
+    let gone = address(&api, "gone");
     assert!(leases(bed, "gone").contains(&gone));
     assert!(leases(bed, "d").iter().any(|ip| ip.contains(':')));
     run(bed, "delete --force gone");

@@ -18,7 +18,8 @@ fn a_container_sees_its_own_memory_and_cpus() {
     let fuse = || (!Path::new("/dev/fuse").exists()).then(|| "there is no /dev/fuse, which lxcfs needs".to_owned());
     require!(facility::containers().or_else(lxcfs).or_else(fuse));
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     // Only in the node: the host does not see the mount.
     let pid = bed.dir().join("lxcfs.pid");
     let mut lxcfs = node.inside(Path::new("lxcfs"));
@@ -78,7 +79,8 @@ fn a_container_has_a_million_users() {
 fn a_user_of_the_host_is_one_of_the_container() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let directory = bed.dir().join("shared");
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(directory.join("file"), "").unwrap();
@@ -100,7 +102,8 @@ fn a_user_of_the_host_is_one_of_the_container() {
 fn containers_that_share_ids_see_the_same_owners() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     let directory = bed.dir().join("shared");
     std::fs::create_dir(&directory).unwrap();
     std::fs::set_permissions(&directory, PermissionsExt::from_mode(0o777)).unwrap();
@@ -133,7 +136,8 @@ fn a_container_has_the_ids_and_system_calls_that_are_configured() {
 fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
     require!(facility::containers().or_else(facility::btrfs));
     let bed = cluster(1, "btrfs");
-    let (node, program) = (&bed.nodes[0], bed.dir().join("subvolume").display().to_string());
+    let node = &bed.nodes[0];
+    let program = bed.dir().join("subvolume").display().to_string();
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host/subvolume.c");
     host::run(&["cc", "-static", "-o", &program, source]).unwrap();
     let run = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>());
@@ -170,7 +174,8 @@ fn a_tenant_does_not_escape_its_quota_through_subvolumes() {
 fn a_host_that_shuts_down_stops_its_guests_cleanly() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     launch(&api, "c1", None, &Value::Null);
     runs(&api, "c1");
     // A guest that is killed does not do this.

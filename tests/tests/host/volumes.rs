@@ -12,7 +12,8 @@ const OWNER: &str = "cat /data/file; busybox stat -c %u:%g /data/file";
 fn two_containers_share_a_volume() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     api.run("POST", VOLUMES, &json!({"name": "data"})).unwrap();
     let add = |name: &str, settings: &[&str]| {
         let device = ["config", "device", "add", name, "data", "disk", "pool=default"];

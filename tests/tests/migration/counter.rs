@@ -8,7 +8,7 @@ pub(super) const INIT: &str = "::respawn:/bin/sh /root/counter\n";
 /// The program, `/root/counter`. It resumes from the last number in its file, and tags each number with the run that
 /// wrote it: a number that was lost and rewritten produces a different line. `first` runs before the line is written,
 /// and `saved` once it is on disk. Another file, `/root/begun`, holds the time of its last start.
-pub(super) fn program((first, saved): (&str, &str), pause: &str) -> String {
+pub(super) fn program(first: &str, saved: &str, pause: &str) -> String {
     format!(
         "echo > /root/begun\nrun=$(cat /proc/sys/kernel/random/uuid)\nn=$(tail -n 1 /root/count 2> /dev/null)\nn=${{n%% *}}\n\
          while :; do\nn=$((n + 1))\n{first}\necho $n $run >> /root/count\nsync /root/count\n{saved}\nsleep {pause}\ndone\n"

@@ -254,7 +254,8 @@ fn copies_never_overlap(seeds: RangeInclusive<u64>) {
         return;
     }
     let bed = cluster().unwrap();
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     api.run("PATCH", "/1.0", &json!({"config": {"cluster.offline_threshold": LEASE.to_string()}})).unwrap();
     let configured = Instant::now();
     let config = json!({

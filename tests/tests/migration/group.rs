@@ -29,7 +29,8 @@ fn run(node: &Node, line: &str) -> Result<String> {
 
 /// Sets the group up on `home`. `db` gets there by a live migration.
 pub(super) fn make(bed: &Testbed, home: &Node) -> Result<()> {
-    let (api, other) = (home.api(), bed.nodes.iter().find(|node| node.name != home.name).context("three nodes")?);
+    let api = home.api();
+    let other = bed.nodes.iter().find(|node| node.name != home.name).context("three nodes")?;
     run(home, "storage create fast btrfs size=1GiB")?;
     for (name, node) in NAMES.into_iter().zip([other, home]) {
         run(home, &format!("create busybox {name} --storage fast --target {}", node.name))?;
@@ -66,7 +67,8 @@ fn continues(name: &str, read: impl Fn() -> Result<String>) -> Result<u64> {
 
 /// Backs up `db` to the target `nas` while it writes, and runs a restored copy on the same member.
 pub(super) fn restore_beside(home: &Node, copy: &str) -> Result<()> {
-    let (api, volume) = (home.api(), format!("{copy}-records"));
+    let api = home.api();
+    let volume = format!("{copy}-records");
     let records = |volume: &str| run(home, &format!("storage volume file pull fast {volume}/db -"));
     // Each start of the program rewrites this file.
     let start = || wait::until("db has started", 30 * SECOND, || api.read_file("db", "/root/found").map(Some));
@@ -76,7 +78,8 @@ pub(super) fn restore_beside(home: &Node, copy: &str) -> Result<()> {
     run(home, "backup run nas db")?;
     run(home, &format!("backup restore nas db {copy} --target {}", home.name))?;
     run(home, &format!("config set {copy} replication.failover=false replication.targets=0"))?;
-    let (root, saved) = (last(&api.read_file(copy, "/root/count")?)?, last(&records(&volume)?)?);
+    let root = last(&api.read_file(copy, "/root/count")?)?;
+    let saved = last(&records(&volume)?)?;
     ensure!(saved > committed, "{copy} has {saved} records, but more than {committed} were committed");
     ensure!(
         (root..=root + 1).contains(&saved),
@@ -166,9 +169,10 @@ pub(super) fn delete(node: &Node) -> Result<()> {
 }
 
 /// Runs `cause`, and restarts the first agent that logs `line` afterwards, with `kill -9` after `delay`.
-fn kill_at(bed: &Testbed, (line, delay): (&str, Duration), cause: impl FnOnce() -> Result<()>) -> Result<()> {
+fn kill_at(bed: &Testbed, line: &str, delay: Duration, cause: impl FnOnce() -> Result<()>) -> Result<()> {
     let count = |node: &Node| std::fs::read_to_string(node.log()).unwrap_or_default().matches(line).count();
-    let (before, begun): (Vec<usize>, _) = (bed.nodes.iter().map(count).collect(), Instant::now());
+    let before: Vec<usize> = bed.nodes.iter().map(count).collect();
+    let begun = Instant::now();
     cause()?;
     loop {
         if let Some((victim, _)) = bed.nodes.iter().zip(&before).find(|(node, before)| count(node) > **before) {
@@ -205,9 +209,9 @@ fn a_kill_at_each_step_of_a_failover_mixes_no_moments() {
         let has_notes =
             |node: &&Node| std::fs::read_dir(node.dir.join("standby-copies")).is_ok_and(|all| all.count() > 0);
         kill(bed.nodes.iter().find(has_notes).unwrap()).unwrap();
-        kill_at(&bed, (line, Duration::from_millis(ms)), || home.lose_power()).unwrap();
+        kill_at(&bed, line, Duration::from_millis(ms), || home.lose_power()).unwrap();
         let heir = taken_over(&bed, home).unwrap();
-        kill_at(&bed, ("preserving this member's data", Duration::ZERO), || home.start()).unwrap();
+        kill_at(&bed, "preserving this member's data", Duration::ZERO, || home.start()).unwrap();
         bed.wait_online(3).unwrap();
         preserved(home).unwrap();
         for node in bed.nodes.iter().filter(|node| node.name != heir.name) {
@@ -223,8 +227,10 @@ fn a_kill_at_each_step_of_a_failover_mixes_no_moments() {
 fn a_vm_fails_over_with_its_restored_disk_and_its_cd() {
     require!(facility::live_migration().or_else(facility::btrfs));
     let bed = cluster().unwrap();
-    let (home, iso) = (bed.follower().unwrap(), bed.dir().join("cd.iso"));
-    let (api, basalt) = (beside(&bed, home), |line: &str| run(home, line).unwrap());
+    let home = bed.follower().unwrap();
+    let iso = bed.dir().join("cd.iso");
+    let api = beside(&bed, home);
+    let basalt = |line: &str| run(home, line).unwrap();
     let shell = |node: &Node, script: &str| {
         migration::wait_for_agent(node, "v").unwrap();
         // Disks that are present at boot are named in any order.

@@ -28,7 +28,8 @@ fn a_vm_keeps_its_hardware() {
     launch_vm(&bed, "v1", first, &[&SMALL[..], &["-craw.qemu=-machine pc-q35-7.1"]].concat()).unwrap();
     wait_for_agent(first, "v1").unwrap();
     for number in 1..3 {
-        let (name, address) = (format!("more{number}"), format!("hwaddr=00:16:3e:00:00:0{number}"));
+        let name = format!("more{number}");
+        let address = format!("hwaddr=00:16:3e:00:00:0{number}");
         first.basalt(&["config", "device", "add", "v1", &name, "nic", "nictype=p2p", &address]).unwrap();
     }
     let before = hardware(first);

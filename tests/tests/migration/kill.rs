@@ -126,7 +126,7 @@ impl Run {
         let (settled, saved) = std::thread::scope(|scope| {
             let saved = scope.spawn(|| subject.acknowledged(watch.owners, &over));
             let ended = scope.spawn(|| api.finish(&answer));
-            let struck = self.inject(&watch, fault, (&mut random, attempt));
+            let struck = self.inject(&watch, fault, &mut random, attempt);
             let ended = ended.join().unwrap();
             let settled = struck.and_then(|(is_hit, killed)| {
                 let outcome = Outcome::read(subject, watch.owners, asked, &ended, killed)?;
@@ -148,7 +148,8 @@ impl Run {
         self,
         watch: &Watch<'a>,
         fault: Fault<'a>,
-        (random, attempt): (&mut StdRng, u32),
+        random: &mut StdRng,
+        attempt: u32,
     ) -> Result<(bool, Option<&'a Node>)> {
         let [from, to] = watch.owners;
         let delay = self.phase.max_delay(self.kind).mul_f64(random.random()) / 4_u32.pow(attempt);

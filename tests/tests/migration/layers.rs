@@ -38,7 +38,8 @@ fn layers(node: &Node) -> Vec<usize> {
 
 /// Sends a request, and kills the agent `delay` milliseconds after it has listed a layer, which QEMU gets only then.
 fn interrupt(node: &Node, delay: u32, request: impl FnOnce()) {
-    let (before, begun) = (layers(node), Instant::now());
+    let before = layers(node);
+    let begun = Instant::now();
     request();
     while layers(node) == before {
         assert!(begun.elapsed() < 60 * SECOND, "no layer is added");
@@ -81,7 +82,8 @@ fn check_copy(node: &Node, name: &str, before: &str) -> Result<()> {
 fn a_vm_is_snapshotted_copied_and_grown_while_it_runs() {
     require!(facility::live_migration());
     let bed = counting(false).unwrap();
-    let (node, other) = (&bed.nodes[0], &bed.nodes[1]);
+    let node = &bed.nodes[0];
+    let other = &bed.nodes[1];
     let basalt = |command: &str| node.basalt(&command.split(' ').collect::<Vec<_>>()).unwrap();
     assert_eq!(layers(node), [2], "the image and a top layer");
     let first = counted(node).unwrap();
@@ -98,7 +100,8 @@ fn a_vm_is_snapshotted_copied_and_grown_while_it_runs() {
     basalt("config device override v1 root size=11GiB");
     assert_eq!(basalt("exec v1 -- cat /sys/block/sda/size").trim(), (11 << 21).to_string());
 
-    let (before, file) = (counted(node).unwrap(), bed.dir().join("v1.tar.gz"));
+    let before = counted(node).unwrap();
+    let file = bed.dir().join("v1.tar.gz");
     basalt("copy v1 here");
     basalt(&format!("copy v1 there --target {}", other.name));
     node.basalt(&["export", "v1", file.to_str().unwrap(), "--instance-only"]).unwrap();
@@ -125,7 +128,8 @@ fn a_vm_is_snapshotted_copied_and_grown_while_it_runs() {
 fn a_vm_is_migrated_with_its_volumes_and_under_faults() {
     require!(facility::live_migration());
     let bed = counting(true).unwrap();
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
     let before = counted(first).unwrap();
     first.basalt(&["snapshot", "create", "v1"]).unwrap();
     relocate(&first.api(), "v1", &second.name, None).unwrap();
@@ -144,11 +148,14 @@ fn a_vm_is_migrated_with_its_volumes_and_under_faults() {
 fn a_vm_survives_killed_agents_in_snapshots_and_fails_over() {
     require!(facility::live_migration());
     let bed = counting(false).unwrap();
-    let (node, api) = (&bed.nodes[0], bed.nodes[1].api());
-    let (first, mut taken) = (counted(node).unwrap(), Vec::new());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[1].api();
+    let first = counted(node).unwrap();
+    let mut taken = Vec::new();
     grow_with_a_killed_agent(node, &bed.nodes[1]);
     for (number, delay) in [0, 3, 10, 30].into_iter().enumerate() {
-        let (name, before) = (format!("s{number}"), counted(node).unwrap());
+        let name = format!("s{number}");
+        let before = counted(node).unwrap();
         interrupt(node, delay, || drop(api.call("POST", "/1.0/instances/v1/snapshots", &json!({ "name": name }))));
         let is_done = || node.basalt(&["copy", &format!("v1/{name}"), &name]).map(|_| true);
         wait::until_true("the snapshot is complete", 60 * SECOND, is_done).unwrap();

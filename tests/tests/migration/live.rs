@@ -30,7 +30,7 @@ pub(super) fn count(api: &Api) -> Result<u64> {
 pub(super) fn make(api: &Api, name: &str, owner: &Node, config: &Value) -> Result<()> {
     api.create(name, "busybox", Some(&owner.name), config)?;
     let first = format!("if [ -d /data ]; then {}; fi", attached::write(Kind::Container));
-    api.write_file(name, "/root/counter", counter::program((&first, ""), "0.02").as_bytes())?;
+    api.write_file(name, "/root/counter", counter::program(&first, "", "0.02").as_bytes())?;
     api.write_file(name, "/etc/inittab", format!("::sysinit:/etc/init.d/rcS\n{}", counter::INIT).as_bytes())
 }
 

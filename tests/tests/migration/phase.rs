@@ -91,7 +91,8 @@ impl Watch<'_> {
             return Ok(true);
         }
         let mut connection = self.api.connect()?;
-        let (begun, mut entered) = (Instant::now(), None);
+        let begun = Instant::now();
+        let mut entered = None;
         loop {
             match self.compare(&mut connection, wanted)? {
                 Ordering::Less => {
@@ -110,7 +111,8 @@ impl Watch<'_> {
 
     /// Whether a slow step comes first, judging by the disks and processes of both members.
     fn is_far(&self, wanted: Phase) -> bool {
-        let (subject, [_, to]) = (self.subject, self.owners);
+        let subject = self.subject;
+        let [_, to] = self.owners;
         let is_held_up = match subject.kind {
             Kind::Container => wanted > Phase::Stopping && self.guest.is_running(),
             Kind::VirtualMachine => wanted > Phase::Memory && !subject.runtime(to).exists(),
@@ -120,10 +122,12 @@ impl Watch<'_> {
 
     /// Whether the move is before this phase (`Less`), in it, or past it.
     fn compare(&self, connection: &mut Connection, wanted: Phase) -> Result<Ordering> {
-        let (kind, [from, to]) = (self.subject.kind, self.owners);
+        let kind = self.subject.kind;
+        let [from, to] = self.owners;
         let shown = connection.request("GET", self.operation, "application/json", &[])?.metadata()?;
         ensure!(shown["err"].as_str().unwrap_or_default().is_empty(), "the move has failed by itself: {shown}");
-        let (has_ended, has_left) = (shown["status_code"] == 200, !self.subject.runtime(from).exists());
+        let has_ended = shown["status_code"] == 200;
+        let has_left = !self.subject.runtime(from).exists();
         if wanted == Phase::CleaningUp {
             let has_rest = self.subject.volume(from).exists() || !census::is_clean(from);
             return Ok(match (has_left, has_rest) {

@@ -105,7 +105,8 @@ fn a_stall_delays_no_local_pool_and_no_later_move_on_ceph() {
 /// Returns the cluster with short leases, and when it got those.
 fn cluster(driver: &str) -> Result<(Testbed, Storage, Instant)> {
     let bed = Testbed::start(&Options { storage: driver.into(), ..Options::real(3) })?;
-    let (directory, monitor) = (bed.dir().join(driver), (bed.fabric.gateway(), 3300).into());
+    let directory = bed.dir().join(driver);
+    let monitor = (bed.fabric.gateway(), 3300).into();
     let storage = match driver {
         "ceph" => Storage::Ceph(Ceph::start(&directory, Some(&bed.fabric.netns()), monitor)),
         _ => Storage::Directory(directory),
@@ -151,7 +152,8 @@ fn a_container_lives_moves_and_outlives_its_frozen_member(driver: &str) {
     require!(Cli::missing(Client::Incus));
     let (bed, storage, configured) = cluster(driver).unwrap();
     import_busybox(&bed).unwrap();
-    let (cli, [first, second, third]) = (Cli::new(Client::Incus, &bed).unwrap(), [0, 1, 2].map(|n| &bed.nodes[n]));
+    let cli = Cli::new(Client::Incus, &bed).unwrap();
+    let [first, second, third] = [0, 1, 2].map(|n| &bed.nodes[n]);
     cli.trust(third, &basalt_tests::compat::token(&bed, "incus").unwrap()).unwrap();
     let incus = |line: &str| cli.run(&line.split(' ').collect::<Vec<_>>());
     incus(&format!("launch busybox c1 --target {} -c replication.failover=true", first.name));
@@ -186,7 +188,8 @@ fn a_container_lives_moves_and_outlives_its_frozen_member(driver: &str) {
     let mounts = entries(second, "volumes");
     assert_eq!(mounts.len(), if matches!(storage, Storage::Ceph(_)) { 2 } else { 0 }, "the guard releases locks");
     for mount in mounts {
-        let (agent, mount) = (second.pid().unwrap().to_string(), mount.display().to_string());
+        let agent = second.pid().unwrap().to_string();
+        let mount = mount.display().to_string();
         let write = "grep -q \" $0 ext4 \" /proc/mounts && ! echo late | dd of=$0/late conv=fsync";
         let refused = host::run(&["nsenter", "-m", "-t", &agent, "sh", "-c", write, &mount]);
         refused.expect("the former holder has the volume mounted, and cannot write");
@@ -210,7 +213,8 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     require!(Cli::missing(Client::Incus));
     let (bed, storage, _) = cluster(driver).unwrap();
     import_busybox(&bed).unwrap();
-    let (cli, [first, second, third]) = (Cli::connect(Client::Incus, &bed).unwrap(), [0, 1, 2].map(|n| &bed.nodes[n]));
+    let cli = Cli::connect(Client::Incus, &bed).unwrap();
+    let [first, second, third] = [0, 1, 2].map(|n| &bed.nodes[n]);
     let incus = |line: &str| cli.run(&line.split(' ').collect::<Vec<_>>());
     let elsewhere = bed.dir().join("elsewhere");
     std::fs::create_dir_all(elsewhere.join("basalt")).unwrap();
@@ -288,7 +292,8 @@ fn a_vm_is_migrated_copied_and_survives_its_frozen_member(driver: &str) {
     require!(Cli::missing(Client::Incus).or_else(facility::live_migration));
     let (bed, storage, configured) = cluster(driver).unwrap();
     let bed = counting_in(bed, true).unwrap();
-    let (cli, [first, second, third]) = (Cli::new(Client::Incus, &bed).unwrap(), [0, 1, 2].map(|n| &bed.nodes[n]));
+    let cli = Cli::new(Client::Incus, &bed).unwrap();
+    let [first, second, third] = [0, 1, 2].map(|n| &bed.nodes[n]);
     cli.trust(third, &basalt_tests::compat::token(&bed, "incus").unwrap()).unwrap();
     let incus = |line: &str| cli.run(&line.split(' ').collect::<Vec<_>>());
     let before = counted(third).unwrap();
@@ -394,7 +399,7 @@ fn failovers_lose_no_flushed_write(driver: &str) {
     let (bed, storage, configured) = cluster(driver).unwrap();
     import_busybox(&bed).unwrap();
     basalt(&bed.nodes[0], "launch busybox c1 -c replication.failover=true");
-    let program = counter::program(("", "echo $n $run > /dev/new; mv /dev/new /dev/flushed"), "0.02");
+    let program = counter::program("", "echo $n $run > /dev/new; mv /dev/new /dev/flushed", "0.02");
     let install = "printf %s \"$0\" > /root/counter; printf %s \"$1\" >> /etc/inittab; sync; kill -HUP 1";
     bed.nodes[0].basalt(&["exec", "c1", "--", "sh", "-c", install, &program, counter::INIT]).unwrap();
     wait_for_leases(configured).unwrap();

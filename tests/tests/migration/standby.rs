@@ -40,7 +40,8 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     println!("HOST_SEED={seed} replays this run");
     let mut random = StdRng::seed_from_u64(seed);
     let bed = counting(false).unwrap();
-    let (first, api) = (&bed.nodes[0], bed.nodes[0].api().timeout(180 * SECOND));
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api().timeout(180 * SECOND);
     configure(&api, &json!({"replication.targets": "1", "replication.interval": "1s"}));
     let (keeper, file) = wait::until("there is a copy", 60 * SECOND, || copy(&bed)).unwrap();
     assert_ne!(keeper.name, first.name);
@@ -68,7 +69,8 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     let pool = api.get("/1.0/storage-pools").unwrap()[0].as_str().unwrap().to_owned();
     let limit = |rate: &str| api.run("PATCH", &pool, &json!({"config": {"rsync.bwlimit": rate}})).unwrap();
     limit("500KiB");
-    let (before, begun) = (count(&api).unwrap(), Instant::now());
+    let before = count(&api).unwrap();
+    let begun = Instant::now();
     relocate(&api, "c", &keeper.name, None).unwrap();
     assert!(begun.elapsed() < 90 * SECOND, "{:?}", begun.elapsed());
     limit("");

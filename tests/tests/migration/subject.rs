@@ -80,7 +80,8 @@ impl<'a> Subject<'a> {
     /// Follows what it saves on these nodes until that is `over`. Returns the first line that it sees, and the last one of each
     /// node: none of them may ever be lost. That also shows whether it has run on both nodes at the same time.
     pub(super) fn acknowledged(&self, nodes: [&Node; 2], over: &AtomicBool) -> Vec<String> {
-        let (mut first, mut latest) = (None, [None, None]);
+        let mut first = None;
+        let mut latest = [None, None];
         while !over.load(Ordering::Relaxed) {
             for (line, node) in latest.iter_mut().zip(nodes) {
                 if let Some(newer) = self.saved(node) {
@@ -103,7 +104,8 @@ impl<'a> Subject<'a> {
 
     /// Waits until it counts on at its `owner`. If it has ended, its user starts it again.
     pub(super) fn runs_on(&self, owner: &Node, through: &Node, has_ended: bool) -> Result<()> {
-        let (api, mut before) = (through.api(), None);
+        let api = through.api();
+        let mut before = None;
         vms::until(owner, self.name(), "it runs on", || {
             if has_ended && api.status(self.name())? != "Running" {
                 api.act(self.name(), "start", false)?;

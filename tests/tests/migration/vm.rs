@@ -39,7 +39,7 @@ pub(super) fn counting_in(bed: Testbed, has_volume: bool) -> Result<Testbed> {
         give_volumes(&bed, node)?;
         first = attached::write(Kind::VirtualMachine);
     }
-    let program = counter::program((&first, &format!("echo {SAVED}$n $run > /dev/ttyS0")), "0.3");
+    let program = counter::program(&first, &format!("echo {SAVED}$n $run > /dev/ttyS0"), "0.3");
     node.basalt(&["exec", "v1", "--", "sh", "-c", INSTALL, &program, counter::INIT])?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(last(&counted(node)?)? > 0))?;
     Ok(bed)
@@ -79,7 +79,8 @@ fn still_connected(member: &Node) -> Result<()> {
 /// Empties the member of the VM, which also gets a container, and brings both back.
 fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     member.basalt(&["launch", "busybox", "c", "--target", &member.name])?;
-    let (api, path) = (bed.nodes[0].api().timeout(BOOT), format!("/1.0/cluster/members/{}/state", member.name));
+    let api = bed.nodes[0].api().timeout(BOOT);
+    let path = format!("/1.0/cluster/members/{}/state", member.name);
     for (action, is_there, key, value, wanted) in [
         ("evacuate", false, "cluster.migration_channels", "3", (3, "none".to_owned())),
         ("restore", true, "cluster.transfer_compression", "true", (1, "zstd".to_owned())),
@@ -127,8 +128,10 @@ fn move_and_watch(source: &Node, target: &Node) -> Value {
 fn a_vm_keeps_its_memory() {
     require!(facility::live_migration());
     let bed = counting(true).unwrap();
-    let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
-    let (api, before) = (first.api(), counted(first).unwrap());
+    let first = &bed.nodes[0];
+    let second = &bed.nodes[1];
+    let api = first.api();
+    let before = counted(first).unwrap();
     let third = &bed.nodes[2];
     connect(&bed, third).unwrap();
     let plan = first.basalt(&["move", "v1", "--target", &second.name, "--plan"]).unwrap();

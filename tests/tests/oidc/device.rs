@@ -20,7 +20,8 @@ fn run(bed: &Bed, arguments: &[&str]) -> (bool, String) {
 
 /// Confirms the code of a device at the provider, as `user`.
 pub(crate) fn confirm(bed: &Bed, code: &str, user: &str) {
-    let (url, jar) = (format!("{}/device", bed.issuer), format!("{code}.jar"));
+    let url = format!("{}/device", bed.issuer);
+    let jar = format!("{code}.jar");
     let form = bed.browse(&jar, &[&url]).body;
     let secret = form.split("name=\"xsrf\" value=\"").nth(1).unwrap().split('"').next().unwrap();
     let page = bed.browse(&jar, &["-L", "-d", &format!("xsrf={secret}&user_code={code}&confirm=yes"), &url]);
@@ -32,7 +33,8 @@ pub(crate) fn confirm(bed: &Bed, code: &str, user: &str) {
 fn list_after_expiry(bed: &Bed, provider: &Provider) -> (bool, String) {
     let file = bed.cli.home().join("conf/oidctokens/sso.json");
     let read = || serde_json::from_slice::<Value>(&std::fs::read(&file).unwrap()).unwrap();
-    let (mut stored, expired) = (read(), super::tokens::signed(bed, provider, &json!({"exp": 1000})));
+    let mut stored = read();
+    let expired = super::tokens::signed(bed, provider, &json!({"exp": 1000}));
     stored["access_token"] = json!(expired);
     std::fs::write(&file, stored.to_string()).unwrap();
     let listed = run(bed, &["list", "sso:", "-f", "csv", "-c", "n"]);

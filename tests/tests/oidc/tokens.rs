@@ -39,8 +39,10 @@ pub(crate) fn challenge(bed: &Bed) {
 
 pub(crate) fn bad_ones(bed: &Bed, provider: &Provider) {
     let with = |changes: Value| signed(bed, provider, &changes);
-    let (good, other) = (with(json!({})), with(json!({"sub": "dave", "groups": ["auditors"]})));
-    let (parts, others): (Vec<_>, Vec<_>) = (good.split('.').collect(), other.split('.').collect());
+    let good = with(json!({}));
+    let other = with(json!({"sub": "dave", "groups": ["auditors"]}));
+    let parts: Vec<_> = good.split('.').collect();
+    let others: Vec<_> = other.split('.').collect();
     let headed = |header: Value| format!("{}.{}.", URL_SAFE_NO_PAD.encode(header.to_string()), parts[1]);
     let requests = || {
         let all = provider.control("requests", &json!({})).unwrap();

@@ -197,7 +197,8 @@ fn check_ingress(world: &World, endpoints: &Endpoints) {
 fn check_egress(world: &World, endpoints: &Endpoints) {
     let [gateway, _] = world.gateways();
     let Endpoints { a, v6: [_, b6, d6], .. } = endpoints;
-    let (b, c) = (|port: u16| SocketAddr::from((v4(12), port)), |port: u16| SocketAddr::from((v4(13), port)));
+    let b = |port: u16| SocketAddr::from((v4(12), port));
+    let c = |port: u16| SocketAddr::from((v4(13), port));
     let d = |port: u16| SocketAddr::from(([10, 200, 3, 14], port));
     let case = |what, kind, to, expected| Case { what, from: a, kind, to, expected };
     world.expect_all(&[

@@ -34,7 +34,8 @@ pub(super) fn containers_on_different_nodes_reach_each_other(world: &World) {
     world.wait_output("c1", &get, &["<h1>c3</h1>"]);
 
     // The isolated network has no connection to others.
-    let (i1, i2) = (world.address("i1", false), world.address("i2", false));
+    let i1 = world.address("i1", false);
+    let i2 = world.address("i2", false);
     world.reaches("i1", i2);
     assert!(!world.pings("i1", v4[0]) && !world.pings("c1", i1), "networks are separate");
     assert!(!world.pings("i1", world.gateways()[0]), "there is no way out");

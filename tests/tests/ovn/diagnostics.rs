@@ -33,7 +33,8 @@ pub(super) fn operators_see_paths_and_problems(world: &World) {
     world.inner();
     world.launch("c1", 1, "inner");
     world.launch("c2", 2, "inner");
-    let (first, third) = (world.first(), &world.bed.nodes[2]);
+    let first = world.first();
+    let third = &world.bed.nodes[2];
     let second = world.address("c2", false);
     world.address("c1", false);
     let [outside, _] = world.gateways();

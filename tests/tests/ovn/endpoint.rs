@@ -169,7 +169,8 @@ impl Endpoint {
     /// dropped.
     pub(crate) fn serve(&self, ports: &[u16]) -> Server {
         let stop = Arc::new(AtomicBool::new(false));
-        let (name, stopped) = (self.name.clone(), stop.clone());
+        let name = self.name.clone();
+        let stopped = stop.clone();
         let sockets = self.within(|| ports.iter().map(|port| PortSockets::open(*port)).collect::<Vec<_>>());
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
@@ -272,7 +273,8 @@ impl Case<'_> {
             (Expected::Refused, Outcome::Refused) => begun.elapsed() < PACKET_TIMEOUT,
             (Expected::Passes | Expected::Refused | Expected::Silent, _) => false,
         };
-        let (from, to) = (&self.from.name, self.to);
+        let from = &self.from.name;
+        let to = self.to;
         (!as_expected).then(|| {
             format!("{}: {:?} {from} -> {to}: {outcome:?}, expected {:?}", self.what, self.kind, self.expected)
         })
@@ -288,7 +290,8 @@ impl Case<'_> {
                 Kind::Udp => format!("udp&port={}", self.to.port()),
                 Kind::Ping => "icmp".to_owned(),
             };
-            let (from, to) = (&self.from.name, self.to.ip());
+            let from = &self.from.name;
+            let to = self.to.ip();
             let trace = api.get(&format!("/1.0/network-trace?instance={from}&address={to}&protocol={kind}"));
             text += &trace.map_or_else(|error| format!("{error:#}"), |t| format!("{}: {}", t["outcome"], t["end"]));
         }

@@ -153,7 +153,8 @@ fn foreign_changes(world: &World) {
     nbctl(&["ls-add", "theirs", "--", "lsp-add", "theirs", "their-port", "--", "lr-add", "their-router"]);
     let port = world.ports().remove(0);
     let network = port.split("-instance-").next().unwrap();
-    let (router, switch) = (format!("{network}-lr"), format!("{network}-ls-int"));
+    let router = format!("{network}-lr");
+    let switch = format!("{network}-ls-int");
     nbctl(&["lr-nat-add", &router, "dnat_and_snat", "198.51.100.77", "10.200.1.77"]);
     let ours = || -> anyhow::Result<Vec<String>> {
         let named = ["logical_switch", "logical_switch_port", "logical_router", "logical_router_port", "port_group"];

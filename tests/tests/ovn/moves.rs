@@ -63,7 +63,8 @@ fn start_vm(world: &World) {
 fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    let (over, received) = (AtomicBool::new(false), AtomicU64::new(0));
+    let over = AtomicBool::new(false);
+    let received = AtomicU64::new(0);
     let last = || received.load(Ordering::Relaxed);
     let some_more = || {
         let seen = last();
@@ -71,7 +72,8 @@ fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Dura
     };
     std::thread::scope(|scope| {
         let sender = scope.spawn(|| -> Result<u64> {
-            let (mut stream, mut sent) = (stream, 0);
+            let mut stream = stream;
+            let mut sent = 0;
             while !over.load(Ordering::Relaxed) {
                 sent += 1;
                 stream.write_all(format!("{sent}\n").as_bytes())?;
@@ -81,7 +83,8 @@ fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Dura
             Ok(sent)
         });
         let receiver = scope.spawn(|| -> Result<Duration> {
-            let (mut longest, mut since) = (Duration::ZERO, Instant::now());
+            let mut longest = Duration::ZERO;
+            let mut since = Instant::now();
             for line in BufReader::new(stream).lines() {
                 let number: u64 = line?.parse()?;
                 ensure!(number == last() + 1, "{number} comes after {}", last());
@@ -93,7 +96,8 @@ fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Dura
         });
         let done = some_more().and_then(|()| work()).and_then(|()| some_more());
         over.store(true, Ordering::Relaxed);
-        let (sent, longest) = (sender.join().unwrap(), receiver.join().unwrap()?);
+        let sent = sender.join().unwrap();
+        let longest = receiver.join().unwrap()?;
         done?;
         let sent = sent?;
         ensure!(sent == last(), "{sent} numbers were sent, and {} came back", last());
@@ -103,7 +107,8 @@ fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Dura
 
 /// Live-migrates the VM to the second node, and checks that OVN sends its packets to both nodes before that completes.
 fn relocate(world: &World) -> Result<()> {
-    let (node, to) = (world.first(), &world.bed.nodes[1].name);
+    let node = world.first();
+    let to = &world.bed.nodes[1].name;
     std::thread::scope(|scope| {
         let moving = scope.spawn(|| node.basalt(&["move", "v1", "--target", to]));
         let is_at_both = wait::until("the move", TIMEOUT, || {

@@ -116,7 +116,8 @@ fn load_balancer(world: &World, endpoints: &Endpoints, on_a: Server) {
             let actual = responders(outside);
             if actual != set(names) {
                 // Only the series tells a backend that is cut off from health checks that keep changing their result.
-                let (health, direct) = (world.first().api().get(&state)?, a.tcp((v4[1], 7001).into()));
+                let health = world.first().api().get(&state)?;
+                let direct = a.tcp((v4[1], 7001).into());
                 println!("{what}: {actual:?}; from a to b: {direct:?}; {}", health["backend_health"]);
                 anyhow::bail!("{actual:?}");
             }
@@ -157,8 +158,10 @@ fn peers(world: &World, endpoints: &Endpoints) {
     world.launch("d", 3, "red");
     let Endpoints { a, v4: [a4, _], v6: [a6, _], .. } = endpoints;
     let d = world.endpoint("d");
-    let (d4, d6) = (world.address("d", false), world.address("d", true));
-    let (_on_a, _on_d) = (a.serve(&[7009]), d.serve(&[7009]));
+    let d4 = world.address("d", false);
+    let d6 = world.address("d", true);
+    let _on_a = a.serve(&[7009]);
+    let _on_d = d.serve(&[7009]);
     let case = |what, from, to: IpAddr, expected| Case { what, from, kind: Ping, to: (to, 0).into(), expected };
     let peer = |of: &str, to: &str| {
         world.run("POST", &format!("/1.0/networks/{of}/peers"), &json!({"name": "lab", "target_network": to}));

@@ -30,9 +30,11 @@ pub(super) fn a_tenant_has_its_own_subnet_and_traffic_limit(world: &World) {
     world.run("POST", &format!("/1.0/instances?project=t&target={}", second.name), &body);
 
     // Each reaches the outside through its own router.
-    let (outside, gateway) = (world.external(), world.gateways()[0]);
+    let outside = world.external();
+    let gateway = world.gateways()[0];
     let _served = outside.serve(&[7001]);
-    let (c1, t1) = (world.endpoint("c1"), start(world));
+    let c1 = world.endpoint("c1");
+    let t1 = start(world);
     let seen = [&c1, &t1].map(|from| from.wait_response((gateway, 7001).into(), "outside"));
     assert_ne!(seen[0], seen[1]);
 

@@ -110,8 +110,10 @@ fn a_restore_keeps_only_confirmed_members_and_waits_for_their_copies() {
 fn a_backup_is_older_than_the_pools() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let (file, cut) = (bed.dir().join("new/folder/backup"), bed.dir().join("cut"));
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
+    let file = bed.dir().join("new/folder/backup");
+    let cut = bed.dir().join("cut");
     let restore = ["--restore-state", file.to_str().unwrap()];
     let place = bed.dir().join("fast");
     api.run("POST", "/1.0/storage-pools", &json!({"name": "fast", "driver": "dir", "config": {"source": place}}))
@@ -245,7 +247,8 @@ fn a_restore_keeps_filters_and_images_and_trusts_nobody() {
 /// Kills `basaltd` with these options before each of its changes to the disk, each time on the state that the node has now.
 /// Then calls `afterwards`.
 fn kill_at_each_step(node: &Node, more: &[&str], afterwards: impl Fn()) {
-    let (dir, saved) = (format!("{}/", node.dir.display()), format!("{}.saved/", node.dir.display()));
+    let dir = format!("{}/", node.dir.display());
+    let saved = format!("{}.saved/", node.dir.display());
     let copy = |from: &str, to: &str| host::run(&["rsync", "-aSI", "--delete", from, to]).unwrap();
     copy(&dir, &saved);
     let mut kills = 0;

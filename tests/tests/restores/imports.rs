@@ -17,10 +17,11 @@ fn write_note(node: &Node, dir: &Path, volume: &str, text: &str) {
 }
 
 /// Checks an imported `db`: the note in the volume of its device `data`, and the large file there and in its root disk.
-fn check(node: &Node, dir: &Path, (project, instance): (&str, &str), volume: &str) {
+fn check(node: &Node, dir: &Path, project: &str, instance: &str, volume: &str) {
     let run = |line: String| run(node, &format!("--project {project} {line}"));
     let [pool, source] = ["pool", "source"].map(|key| run(format!("config device get {instance} data {key}")));
-    let (pool, source) = (pool.trim(), source.trim());
+    let pool = pool.trim();
+    let source = source.trim();
     assert_eq!(format!("{pool}/{source}"), volume);
     assert_eq!(run(format!("storage volume file pull {pool} {source}/note -")), "exported");
     let pulled = dir.join("pulled");
@@ -43,7 +44,8 @@ fn refusals(node: &Node, dir: &Path) {
         assert_eq!(everything(node), before, "{text}");
         text
     };
-    let (volume, kept) = (dir.join("monday.data.pgdata.tar"), dir.join("kept"));
+    let volume = dir.join("monday.data.pgdata.tar");
+    let kept = dir.join("kept");
     std::fs::rename(&volume, &kept).unwrap();
     assert!(refused().contains("monday.data.pgdata.tar* is missing"));
     std::fs::copy(dir.join("db.data.pgdata.tar.gz"), &volume).unwrap();
@@ -88,17 +90,17 @@ fn one_file_and_copies(bed: &Testbed, other: &Node) {
     let dir = bed.dir();
     let file = dir.join("whole.tar.gz");
     run(node, &format!("import {} whole --target {}", file.display(), other.name));
-    check(node, dir, ("default", "whole"), "default/whole-pgdata");
+    check(node, dir, "default", "whole", "default/whole-pgdata");
     assert_eq!(run(node, "storage volume file pull default whole-pgdata/note - --snapshot s0"), "snapshot");
 
     run(node, "start whole");
     run(node, "copy whole twin");
-    check(node, dir, ("default", "twin"), "default/twin-whole-pgdata");
+    check(node, dir, "default", "twin", "default/twin-whole-pgdata");
     assert_eq!(run(node, "storage volume snapshot list default whole-pgdata --format csv").lines().count(), 1);
     write_note(node, dir, "twin-whole-pgdata", "test");
-    check(node, dir, ("default", "whole"), "default/whole-pgdata");
+    check(node, dir, "default", "whole", "default/whole-pgdata");
     run(node, "copy whole twin --refresh");
-    check(node, dir, ("default", "twin"), "default/twin-whole-pgdata");
+    check(node, dir, "default", "twin", "default/twin-whole-pgdata");
 
     let before = everything(node);
     let whole = std::fs::read(&file).unwrap();
@@ -120,7 +122,7 @@ fn as_tenant(bed: &Testbed, file: &str) {
     tenant.run(&["remote", "add", "cluster", token.split_whitespace().last().unwrap(), "--switch"]);
     // The remote has selected the only project.
     tenant.run(&["import", file]);
-    check(node, bed.dir(), ("lab", "db"), "default/db-pgdata");
+    check(node, bed.dir(), "lab", "db", "default/db-pgdata");
     let piped = tenant.output_with_input(&["--project", "lab", "import", "-", "piped"], &std::fs::read(file).unwrap());
     let text = String::from_utf8_lossy(&piped.stderr);
     assert!(piped.status.success() && text.contains("exported data of storage volume default/wal"), "{text}");
@@ -130,7 +132,10 @@ fn as_tenant(bed: &Testbed, file: &str) {
 fn an_export_is_imported_with_its_own_volumes() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(2)).unwrap();
-    let (node, other, path, dir) = (&bed.nodes[0], &bed.nodes[1], bed.dir(), bed.dir().display());
+    let node = &bed.nodes[0];
+    let other = &bed.nodes[1];
+    let path = bed.dir();
+    let dir = bed.dir().display();
     // It does not fit into the part of a file that is sent with its index.
     let mut large = vec![0; 1 << 20];
     StdRng::seed_from_u64(7).fill_bytes(&mut large);
@@ -161,14 +166,14 @@ fn an_export_is_imported_with_its_own_volumes() {
 
     let text = stderr(node, &format!("import {dir}/db.tar.gz db2"), true);
     assert!(text.contains("restored as default/db2-wal") && !text.contains("left out"), "{text}");
-    check(node, path, ("default", "db2"), "default/db2-pgdata");
+    check(node, path, "default", "db2", "default/db2-pgdata");
     assert_eq!(run(node, "storage volume file pull default db2-pgdata/note - --snapshot s0"), "snapshot");
     run(node, "snapshot restore db2 s0");
     assert_eq!(run(node, "config device get db2 data source").trim(), "db2-pgdata");
     write_note(node, path, "db2-pgdata", "copy");
 
     run(node, &format!("import {dir}/x.tar.xz db3 --storage fast --target {}", other.name));
-    check(node, path, ("default", "db3"), "fast/db3-pgdata");
+    check(node, path, "default", "db3", "fast/db3-pgdata");
     assert_eq!(run(node, "list db3 -c L --format csv").trim(), other.name);
     as_tenant(&bed, &format!("{dir}/db.tar.gz"));
     refusals(node, path);
@@ -180,7 +185,7 @@ fn an_export_is_imported_with_its_own_volumes() {
     run(node, "delete db");
     run(node, "storage volume delete default pgdata");
     run(node, &format!("import {dir}/b.tar.bz2"));
-    check(node, path, ("default", "db"), "default/pgdata");
+    check(node, path, "default", "db", "default/pgdata");
     assert_eq!(run(node, "config device get db logs source").trim(), "db-wal");
 
     // The server's reason for an export that breaks off arrives through another member.
@@ -194,7 +199,8 @@ fn nobody_gains_access_without_acls_on_zfs() {
     require!(facility::testbed().or_else(facility::zfs).or_else(facility::btrfs));
     require!(Path::new("/dev/zfs").exists().then(|| "ZFS has ACLs here".to_owned()));
     let bed = Testbed::cluster(&Options { storage: "zfs".into(), ..Options::fake(1) }).unwrap();
-    let (node, dir) = (&bed.nodes[0], bed.dir().display());
+    let node = &bed.nodes[0];
+    let dir = bed.dir().display();
     run(node, "storage create full btrfs size=1GiB");
     run(node, "storage volume create full data");
     std::fs::write(bed.dir().join("secret"), "text").unwrap();

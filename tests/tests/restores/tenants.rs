@@ -7,7 +7,9 @@ use super::{large_file, run, stderr};
 
 fn larger_snapshots(storage: &str) -> Testbed {
     let bed = Testbed::cluster(&Options { storage: storage.into(), ..Options::fake(1) }).unwrap();
-    let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
+    let node = &bed.nodes[0];
+    let large = large_file(&bed);
+    let dir = bed.dir().display();
     let quota = "-c restricted=true -c restricted.snapshots=allow -c restricted.backups=allow -c limits.disk=200MiB";
     let counts = "-c limits.snapshots=100 -c limits.backups=100";
     run(node, &format!("project create t -c features.profiles=true {quota} {counts}"));

@@ -196,7 +196,8 @@ fn snapshots(bed: &Bed) {
 }
 
 fn members(bed: &Bed) {
-    let (here, there) = (&bed.home, bed.bed.leader().unwrap().name.clone());
+    let here = &bed.home;
+    let there = bed.bed.leader().unwrap().name.clone();
     create(bed, "data");
     write(bed, "data", "one");
     volume(bed, &format!("copy default/data default/data --target {here} --destination-target {there}"));

@@ -13,7 +13,8 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
 }
 
 fn acls(bed: &Bed) {
-    let (name, renamed) = (&bed.unique("guard"), &bed.unique("warden"));
+    let name = &bed.unique("guard");
+    let renamed = &bed.unique("warden");
     bed.run(&["network", "acl", "create", name, "user.of=nobody"]);
     bed.denied(&["network", "acl", "create", name], &["already exists"]);
     bed.shows(&["network", "acl", "list", "--format", "csv"], &[name]);
@@ -54,7 +55,9 @@ fn rules(bed: &Bed) {
 }
 
 fn assigned(bed: &Bed) {
-    let (name, network, guest) = (&bed.unique("used"), &bed.unique("walled"), &bed.unique("g"));
+    let name = &bed.unique("used");
+    let network = &bed.unique("walled");
+    let guest = &bed.unique("g");
     bed.run(&["network", "acl", "create", name]);
     bed.run(&["network", "acl", "rule", "add", name, "egress", "action=drop", "destination=192.0.2.0/24"]);
     let address = format!("ipv4.address=10.202.{}.1/24", bed.number);

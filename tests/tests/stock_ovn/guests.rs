@@ -53,7 +53,8 @@ fn attach(bed: &Bed) {
 }
 
 fn profile(bed: &Bed) {
-    let (name, profile) = (&bed.unique("p"), &bed.unique("wired"));
+    let name = &bed.unique("p");
+    let profile = &bed.unique("wired");
     bed.run(&["profile", "create", profile]);
     // The client of LXD 5.0 uses macvlan for all networks but bridges when it attaches them to a profile.
     let attaches = !bed.ours() && !bed.lxc();

@@ -18,7 +18,8 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
 }
 
 fn physical(bed: &Bed) {
-    let (name, renamed) = (&bed.unique("up"), &bed.unique("way"));
+    let name = &bed.unique("up");
+    let renamed = &bed.unique("way");
     if bed.ours() {
         let keys = ["parent=eth9", "ipv4.gateway=203.0.113.1/24", "ipv4.ovn.ranges=203.0.113.10-203.0.113.20"];
         bed.run(&[&["network", "create", name, "--type", "physical"], &keys[..]].concat());
@@ -50,7 +51,8 @@ fn physical(bed: &Bed) {
 }
 
 fn logical(bed: &Bed) {
-    let (name, renamed) = (&bed.unique("net"), &bed.unique("mesh"));
+    let name = &bed.unique("net");
+    let renamed = &bed.unique("mesh");
     let subnet = format!("10.201.{}.1/24", bed.number);
     let address = format!("ipv4.address={subnet}");
     bed.run(&["network", "create", name, "--type=ovn", "network=outside", &address, "ipv4.nat=true"]);

@@ -9,7 +9,8 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
 }
 
 fn peers(bed: &Bed) {
-    let (near, far) = (&bed.unique("near"), &bed.unique("far"));
+    let near = &bed.unique("near");
+    let far = &bed.unique("far");
     for (name, third) in [(near, 1), (far, 2)] {
         let address = format!("ipv4.address=10.203.{}.1/24", bed.number * 10 + third);
         bed.run(&["network", "create", name, "--type=ovn", &address, "ipv6.address=none"]);

@@ -22,8 +22,10 @@ fn create(bed: &Bed, project: &str) {
 
 /// A network with the same name as that of `web` in the default project.
 fn networks(bed: &Bed) {
-    let (project, instance) = (&bed.unique("lab"), &bed.unique("o"));
-    let (subnet, router) = (format!("10.204.{}.1/24", bed.number), format!("10.204.{}.1", bed.number));
+    let project = &bed.unique("lab");
+    let instance = &bed.unique("o");
+    let subnet = format!("10.204.{}.1/24", bed.number);
+    let router = format!("10.204.{}.1", bed.number);
     create(bed, project);
     let address = format!("ipv4.address={subnet}");
     let arguments = ["network", "create", "inner", "--type=ovn", "network=outside", &address, "ipv6.address=none"];
@@ -57,7 +59,8 @@ fn networks(bed: &Bed) {
 }
 
 fn acls(bed: &Bed) {
-    let (project, name) = (&bed.unique("lab"), &bed.unique("guard"));
+    let project = &bed.unique("lab");
+    let name = &bed.unique("guard");
     create(bed, project);
     bed.run(&["network", "acl", "create", name]);
     bed.run(&within(project, &["network", "acl", "create", name, "user.of=the lab"]));
@@ -72,10 +75,12 @@ fn acls(bed: &Bed) {
 }
 
 fn peers(bed: &Bed) {
-    let (project, name) = (&bed.unique("lab"), &bed.unique("near"));
+    let project = &bed.unique("lab");
+    let name = &bed.unique("near");
     create(bed, project);
     let address = |third: usize| format!("ipv4.address=10.205.{}.1/24", bed.number * 10 + third);
-    let (near, far) = (address(1), address(2));
+    let near = address(1);
+    let far = address(2);
     bed.run(&["network", "create", name, "--type=ovn", &near, "ipv6.address=none"]);
     bed.run(&within(project, &["network", "create", name, "--type=ovn", &far, "ipv6.address=none"]));
     let there = format!("{project}/{name}");

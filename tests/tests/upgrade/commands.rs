@@ -36,7 +36,8 @@ fn help(words: &[&str]) -> (bool, String) {
 
 #[test]
 fn every_command_and_flag_is_still_there() {
-    let (all, mut gone) = (promised(), Vec::new());
+    let all = promised();
+    let mut gone = Vec::new();
     assert!(all.len() > 400, "{}", all.len());
     for (name, Promised { aliases, flags }) in &all {
         let command: Vec<&str> = name.split_whitespace().collect();

@@ -25,7 +25,8 @@ pub(super) fn has_files(api: &Api, instance: &str, tree: &Path, links: Links) {
         let url = format!("/1.0/instances/{instance}/files?path=/{}", path.display());
         api.call("GET", &url, &Value::Null).unwrap()
     };
-    let (mut directories, mut count) = (vec![PathBuf::new()], 0);
+    let mut directories = vec![PathBuf::new()];
+    let mut count = 0;
     while let Some(directory) = directories.pop() {
         let mut names: Vec<String> = Vec::new();
         for entry in std::fs::read_dir(tree.join(&directory)).unwrap() {

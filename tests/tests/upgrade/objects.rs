@@ -124,7 +124,8 @@ fn restore_on_a_new_cluster(objects: &Objects) {
     let keys = tempfile::tempdir().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), text(keys.path()).to_owned()];
     let bed = Testbed::cluster(&Options { arguments, ..Options::real(1) }).unwrap();
-    let (node, api) = (&bed.nodes[0], &bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = &bed.nodes[0].api();
     let basalt = |line: &str| node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap();
     let unpacked = unpack(objects.release, &bed, "sample");
     std::fs::copy(unpacked.join("keys/nas.key"), keys.path().join("nas.key")).unwrap();
@@ -164,7 +165,8 @@ fn missing_for_the_vm() -> facility::Missing {
 fn start_the_vm(objects: &Objects) {
     require!(missing_for_the_vm());
     let sample = Sample::open(objects.release, Place::Moved);
-    let (used, stored) = (pool(&sample.used), pool(&sample.reference));
+    let used = pool(&sample.used);
+    let stored = pool(&sample.reference);
     let read = |path: &Path| std::fs::read(path).unwrap();
     let has_data_of = |original: &str| {
         for name in [ROOT_DISK, HARDWARE, VARIABLES, TPM] {
@@ -202,7 +204,8 @@ fn start_the_vm(objects: &Objects) {
         assert!(arguments.contains(wanted), "{wanted}: {arguments}");
     }
     let hardware = |pool: &Path| serde_json::from_slice::<Value>(&read(&pool.join(objects.vm).join(HARDWARE))).unwrap();
-    let (before, now) = (hardware(&stored), hardware(&used));
+    let before = hardware(&stored);
+    let now = hardware(&used);
     assert!(still_says(&before["places"], &now["places"]), "before {before}, now {now}");
     for volume in [objects.disk, objects.cd] {
         assert!(read(&used.join(volume)) == read(&stored.join(volume)), "{volume}");

@@ -72,7 +72,8 @@ fn a_day(bed: &Testbed, node: &Node, day: usize) {
     done("PATCH", "/1.0", json!({"config": {"user.day": day.to_string()}}));
     // Each member sends a volume to the next one.
     for (at, home) in bed.nodes.iter().enumerate() {
-        let (next, c) = (&bed.nodes[(at + 1) % bed.nodes.len()].name, name(&format!("t{at}-")));
+        let next = &bed.nodes[(at + 1) % bed.nodes.len()].name;
+        let c = name(&format!("t{at}-"));
         let source = json!({"type": "image", "alias": "busybox"});
         let body = json!({"name": c, "source": source, "profiles": ["default", name("p")]});
         done("POST", &format!("/1.0/instances?target={}", home.name), body);
@@ -83,7 +84,8 @@ fn a_day(bed: &Testbed, node: &Node, day: usize) {
         done("DELETE", &format!("/1.0/instances/{c}"), Value::Null);
     }
     for member in &bed.nodes {
-        let (api, path) = (member.api(), format!("/1.0/profiles/{}", name("p")));
+        let api = member.api();
+        let path = format!("/1.0/profiles/{}", name("p"));
         wait::until_true(&format!("{} has applied it", member.name), SOON, || api.get(&path).map(|_| true)).unwrap();
     }
 }
@@ -92,8 +94,11 @@ fn a_day(bed: &Testbed, node: &Node, day: usize) {
 /// the first member stores. Streams and backups then pass between members of different releases.
 fn carry_data(bed: &Testbed, home: &Node, day: usize) {
     let at = bed.nodes.iter().position(|node| node.name == home.name).unwrap();
-    let (from, to) = (&home.name, &bed.nodes[(at + 1) % bed.nodes.len()].name);
-    let (api, c, volume) = (home.api(), format!("m{day}"), format!("v{day}"));
+    let from = &home.name;
+    let to = &bed.nodes[(at + 1) % bed.nodes.len()].name;
+    let api = home.api();
+    let c = format!("m{day}");
+    let volume = format!("v{day}");
     let run = |line: String| basalt(home, &line);
     run(format!("storage volume create default {volume} --target {from}"));
     run(format!("launch busybox {c} --target {from}"));

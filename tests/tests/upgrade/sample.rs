@@ -47,7 +47,8 @@ impl Sample {
     pub(super) fn open(release: &Release, place: Place) -> Self {
         let bed = Testbed::unstarted(&Options::real(1)).unwrap();
         let node = &bed.nodes[0];
-        let (reference, used) = (unpack(release, &bed, "reference"), unpack(release, &bed, "used"));
+        let reference = unpack(release, &bed, "reference");
+        let used = unpack(release, &bed, "used");
         // In this node's mount namespace only.
         let bind = |from: &Path, to: &str| {
             assert!(node.inside(Path::new("mount")).args(["--bind", text(from), to]).status().unwrap().success());

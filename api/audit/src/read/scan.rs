@@ -21,7 +21,8 @@ const BLOCK: u64 = 256 << 10;
 pub(super) fn scan(directory: &Path, query: &Query, before: u64, deadline: Instant) -> io::Result<Part> {
     let needles = query.needles();
     let finders: Vec<Finder<'_>> = needles.iter().map(Finder::new).collect();
-    let (mut records, mut buffer) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut buffer = Vec::new();
     for segment in segments::list(directory)?.into_iter().rev().filter(|segment| segment.newest >= query.since) {
         let Some(file) = if_present(File::open(&segment.path))? else { continue };
         let mut end = segment.len.min(before.saturating_sub(segment.start));
@@ -84,7 +85,9 @@ mod tests {
     /// Follows the positions to the beginning of the log. Returns the objects, and the number of scans.
     fn all(directory: &Path, limit: &str, budget: Duration) -> (Vec<u64>, usize) {
         let query = Query::parse(Reader::Everything, |name| (name == "limit").then_some(limit)).unwrap();
-        let (mut objects, mut scans, mut before) = (Vec::new(), 0, Some(u64::MAX));
+        let mut objects = Vec::new();
+        let mut scans = 0;
+        let mut before = Some(u64::MAX);
         while let Some(position) = before {
             let part = scan(directory, &query, position, Instant::now() + budget).unwrap();
             objects.extend(part.records.iter().map(|(_, record)| record.object.parse::<u64>().unwrap()));

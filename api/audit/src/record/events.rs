@@ -67,6 +67,7 @@ pub(crate) fn unrequested(event: &Published) -> Option<Record> {
         "failover" => ("instance-failover".into(), format!("from {} to {}", context("from"), context("to"))),
         reason => (happened.action.clone(), shortened(reason, 256)),
     };
-    let (project, object) = (event.project.clone(), path(&happened.source));
+    let project = event.project.clone();
+    let object = path(&happened.source);
     Some(Record { kind: Kind::Cluster, project, object, action, detail, ..Record::default() })
 }

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn an_end_has_its_caller_in_either_order() {
-        let (mut operations, now) = (Operations::default(), Instant::now());
+        let mut operations = Operations::default();
+        let now = Instant::now();
         let whole = |id| Some(Record { identity: "local/alice".into(), ..end(id) });
         assert_eq!((operations.started(request("a")), operations.ended(end("a"), now)), (None, whole("a")));
         assert_eq!((operations.ended(end("b"), now), operations.started(request("b"))), (None, whole("b")));
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn no_half_waits_for_ever() {
-        let (mut operations, now) = (Operations::default(), Instant::now());
+        let mut operations = Operations::default();
+        let now = Instant::now();
         operations.ended(end("scheduled"), now);
         operations.started(request("forgotten"));
         operations.started(request("running"));

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn a_traffic_limit_is_recorded_once() {
-        let (mut traffic, mut state) = (Traffic::default(), ClusterState::default());
+        let mut traffic = Traffic::default();
+        let mut state = ClusterState::default();
         assert_eq!(traffic.look(&state), []);
         let project = Project {
             name: ProjectName::new("shop").unwrap(),

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_delayed_and_then_refused() {
-        let (mut rate, now) = (Rate::default(), Instant::now());
+        let mut rate = Rate::default();
+        let now = Instant::now();
         let answers: Vec<Admission> = (0..1300).map(|_| rate.admit("shop", now)).collect();
         assert_eq!(answers[999..=1000], [AT_ONCE, Admission::After(INTERVAL)]);
         assert_eq!(answers[1199..=1200], [Admission::After(LONGEST_DELAY), Admission::Refused(11)]);
@@ -62,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_client_that_waits_for_each_response_is_never_refused() {
-        let (mut rate, begun) = (Rate::default(), Instant::now());
+        let mut rate = Rate::default();
+        let begun = Instant::now();
         let mut now = begun;
         for _ in 0..5000 {
             let Admission::After(delay) = rate.admit("shop", now) else { panic!("refused") };

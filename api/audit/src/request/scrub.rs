@@ -66,7 +66,8 @@ impl<'a> Scrubber<'a> {
 }
 
 fn without_quotes(text: &str, keep: impl Fn(&str) -> bool) -> String {
-    let (mut clean, mut rest) = (String::new(), text);
+    let mut clean = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('"') {
         let mut is_escaped = false;
         let end = after.find(|c| {

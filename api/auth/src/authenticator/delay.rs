@@ -121,7 +121,9 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_limit_and_end_with_a_success() {
-        let (delays, mut now, mut waits) = (Delays::default(), Instant::now(), Vec::new());
+        let delays = Delays::default();
+        let mut now = Instant::now();
+        let mut waits = Vec::new();
         for _ in 0..17 {
             let began = now;
             while delays.begin("alice", None, now).is_err() {
@@ -142,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_network_is_delayed_whatever_names_it_tries() {
-        let (delays, now) = (Delays::default(), Instant::now());
+        let delays = Delays::default();
+        let now = Instant::now();
         let from = |network: &str, n: u32| delays.begin(&n.to_string(), format!("{network}::{n}").parse().ok(), now);
         assert_eq!((1..30).filter(|n| from("2001:db8:0:1", *n).is_ok()).count(), 20);
         assert!(from("2001:db8:0:2", 1).is_ok());

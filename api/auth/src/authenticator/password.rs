@@ -37,7 +37,8 @@ impl Default for Hasher {
 
 impl Hasher {
     pub(crate) async fn hash(&self, password: &str) -> Result<Secret, Error> {
-        let (password, salt) = (password.to_owned(), random::<16>()?);
+        let password = password.to_owned();
+        let salt = random::<16>()?;
         let hash = self.run(move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)).await?;
         Ok(Secret(hash.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))?.to_string()))
     }

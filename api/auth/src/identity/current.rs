@@ -11,7 +11,8 @@ use crate::permission;
 
 pub async fn get(call: Call) -> Shown<wire::Current> {
     let id = call.who.id().ok_or_else(|| Error::NotFound("Identity".into()))?;
-    let (view, rights) = (&call.view, &call.who.rights);
+    let view = &call.view;
+    let rights = &call.who.rights;
     let words = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
     let manages = Needs::from_iter(rights.anywhere(Need::Tenancy).then_some(Need::Tenancy));
     let viewed = view.projects.keys().filter(|project| rights.may(Need::View, project));

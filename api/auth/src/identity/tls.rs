@@ -26,7 +26,8 @@ pub enum Created {
 }
 
 pub(super) fn record(id: IdentityId, name: String, groups: BTreeSet<AuthGroupName>) -> Identity {
-    let (created_at, generation) = (clock::now(), Generation(1));
+    let created_at = clock::now();
+    let generation = Generation(1);
     Identity { id, name, groups, disabled: false, created_at, generation, credential: Credential::Tls }
 }
 
@@ -47,7 +48,8 @@ pub async fn create(call: Call, body: TlsPost) -> Result<Created, Error> {
     check(&call, &body)?;
     let groups = reach::groups(&call, &body.groups)?;
     let (id, token) = if body.token {
-        let (name, kind) = (body.name.clone(), CertificateKind::Client);
+        let name = body.name.clone();
+        let kind = CertificateKind::Client;
         let (made, secret) =
             certificate::add_token(&call, Grant::Trust { name, kind, restricted: true, projects: BTreeSet::new() })
                 .await?;

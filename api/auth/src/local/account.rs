@@ -46,7 +46,8 @@ impl<'a> Edit<'a> {
 
     async fn commit(self, call: &Call) -> Result<(), Error> {
         self.trial.undo();
-        let (user, credentials) = (self.user, Box::new(self.credentials));
+        let user = self.user;
+        let credentials = Box::new(self.credentials);
         let url = format!("/1.0/auth/identities/{user}");
         propose(call, LoginCommand::SetCredentials { user, credentials, keep: call.who.seen.login }).await?;
         call.happened("identity-updated", url, None);

@@ -98,7 +98,8 @@ async fn with_password(
         let before = local::verified(auth, known, &body.password).await?;
         (before.clone(), before)
     };
-    let (mut recovery_codes, now) = (Vec::new(), clock::now());
+    let mut recovery_codes = Vec::new();
+    let now = clock::now();
     let incomplete = |next: &str, totp| Ok((LoginResult { next: next.into(), totp, ..LoginResult::default() }, None));
     if before.totp_secret.is_some() {
         if body.code.is_empty() {
@@ -123,7 +124,10 @@ async fn commit(
     grant: Grant,
     credentials: Option<Box<Exchange>>,
 ) -> Result<(LoginResult, Option<Cookie>), Error> {
-    let (id, cookie, proof, now) = (LoginId(Uuid::new_v4()), random_secret(), random_secret(), clock::now());
+    let id = LoginId(Uuid::new_v4());
+    let cookie = random_secret();
+    let proof = random_secret();
+    let now = clock::now();
     let life = keys::cluster::AUTH_LOGIN_EXPIRY.of(&call.latest().config).max(SHORTEST);
     let expiry = now.plus_secs(if grant.store == Store::Memory { life.min(IN_MEMORY) } else { life });
     let login = Login {

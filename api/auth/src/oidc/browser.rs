@@ -82,7 +82,8 @@ impl Flow {
 
     /// Returns the URL of the provider's login page.
     pub(super) async fn location(&self, provider: &Provider) -> Result<String, Error> {
-        let (published, settings) = (provider.published(None).await?, &provider.settings);
+        let published = provider.published(None).await?;
+        let settings = &provider.settings;
         let endpoint = &published.endpoints.authorization_endpoint;
         if !endpoint.starts_with("https://") {
             return Err(unavailable("its authorization_endpoint is not an https URL"));
@@ -109,7 +110,8 @@ impl Flow {
         let granted = self.exchange(provider, code).await?;
         let jwt = Jwt::parse(&granted.id_token).ok_or_else(|| refused("it is not a signed JWT"))?;
         provider.verify(&jwt).await?;
-        let (claims, client) = (jwt.claims, provider.settings.client.as_str());
+        let claims = jwt.claims;
+        let client = provider.settings.client.as_str();
         if !claims.texts("aud").any(|found| found == client) || claims.text("azp").is_some_and(|azp| azp != client) {
             return Err(refused(format!("its audience is not the client {client}")));
         }
@@ -120,8 +122,10 @@ impl Flow {
     }
 
     async fn exchange(&self, provider: &Provider, code: &str) -> Result<Granted, Error> {
-        let (published, settings) = (provider.published(None).await?, &provider.settings);
-        let (url, verifier) = (&published.endpoints.token_endpoint, self.secret("verifier"));
+        let published = provider.published(None).await?;
+        let settings = &provider.settings;
+        let url = &published.endpoints.token_endpoint;
+        let verifier = self.secret("verifier");
         let mut request = Request::post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut form = vec![
             ("grant_type", "authorization_code"),

@@ -116,7 +116,8 @@ impl<'a> Jwt<'a> {
     }
 
     fn verify(&self, key: &Key) -> Option<()> {
-        let (message, signature) = (self.signed.as_bytes(), bytes(self.signature)?);
+        let message = self.signed.as_bytes();
+        let signature = bytes(self.signature)?;
         match algorithm(&self.header.alg)? {
             Algorithm::Rsa(parameters) => {
                 let key = RsaPublicKeyComponents { n: integer(&key.n)?, e: integer(&key.e)? };

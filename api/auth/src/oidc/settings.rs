@@ -23,7 +23,8 @@ impl Settings {
     /// Returns `None` unless the issuer and the client are set.
     pub(super) fn of(state: &ClusterState) -> Option<Self> {
         let config = &state.config;
-        let (issuer, client) = (keys::OIDC_ISSUER.of(config)?, keys::OIDC_CLIENT_ID.of(config)?);
+        let issuer = keys::OIDC_ISSUER.of(config)?;
+        let client = keys::OIDC_CLIENT_ID.of(config)?;
         let listed = keys::OIDC_SCOPES.of(config);
         let others = listed.split([' ', ',']).filter(|scope| !matches!(*scope, "" | "openid"));
         Some(Settings {

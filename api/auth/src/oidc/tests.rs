@@ -123,7 +123,8 @@ impl Member {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_keys_are_fetched_once_a_minute() {
-    let (member, valid) = (Member::new("groups"), json!({}));
+    let member = Member::new("groups");
+    let valid = json!({});
     assert_eq!(member.status(&token(1, &valid)).await, 200);
     for key in 2..10 {
         assert_eq!(member.status(&token(key, &valid)).await, 401);
@@ -136,7 +137,8 @@ async fn unknown_keys_are_fetched_once_a_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn old_keys_last_through_an_outage_and_no_longer() {
-    let (member, valid) = (Member::new("groups"), json!({}));
+    let member = Member::new("groups");
+    let valid = json!({});
     assert_eq!(member.status(&token(1, &valid)).await, 200);
     *member.server.documents.lock().unwrap() = Value::Null;
     advance(Duration::from_secs(3600)).await;
@@ -168,7 +170,8 @@ async fn bad_opaque_tokens_neither_flood_the_provider_nor_lock_users_out() {
 
 #[tokio::test]
 async fn times_have_slack_and_the_client_may_be_in_three_claims() {
-    let (member, now) = (Member::new("groups"), clock::now().0 / 1_000_000);
+    let member = Member::new("groups");
+    let now = clock::now().0 / 1_000_000;
     for (changes, status) in [
         (json!({"exp": now - 5, "nbf": now + 30}), 200),
         (json!({"exp": 1e300}), 200),
@@ -189,7 +192,8 @@ async fn times_have_slack_and_the_client_may_be_in_three_claims() {
 
 #[tokio::test]
 async fn missing_claims_come_from_userinfo_of_the_same_subject() {
-    let (member, token) = (Member::new("realm.roles"), token(1, &json!({})));
+    let member = Member::new("realm.roles");
+    let token = token(1, &json!({}));
     assert!(member.check(&token).await.unwrap().groups.is_empty(), "userinfo refuses the token");
     member.serve("/me", json!({"sub": "a", "email": "other", "realm": {"roles": ["staff", 5]}}));
     let account = Account { subject: "a".into(), name: Some("a@b".into()), groups: ["staff".to_owned()].into() };
@@ -200,7 +204,9 @@ async fn missing_claims_come_from_userinfo_of_the_same_subject() {
 
 #[tokio::test]
 async fn elliptic_curve_keys_need_no_name() {
-    let (member, random, algorithm) = (Member::new("groups"), SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+    let member = Member::new("groups");
+    let random = SystemRandom::new();
+    let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
     let stored = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
     let pair = EcdsaKeyPair::from_pkcs8(algorithm, stored.as_ref(), &random).unwrap();
     let (x, y) = pair.public_key().as_ref()[1..].split_at(32);

@@ -57,7 +57,9 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
     let path = path(&args, &client, context.named_project());
     let client = client.in_project(None);
     let mut printer = Printer { output: args.output, printed: 0, held: Vec::new() };
-    let (mut left, mut cursor, mut missing) = (if args.all { usize::MAX } else { args.limit }, None, BTreeSet::new());
+    let mut left = if args.all { usize::MAX } else { args.limit };
+    let mut cursor = None;
+    let mut missing = BTreeSet::new();
     while left > 0 {
         let limit = left.min(MAX_LIMIT).to_string();
         let page: Page = client.get(path.clone().with("limit", &limit).with_some("cursor", cursor.as_deref())).await?;

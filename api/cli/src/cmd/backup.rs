@@ -148,7 +148,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let names = Names::of(&all);
             let found = names.newest(&name, client.project())?;
             if found.project != client.project() {
-                let (from, to) = (&found.project, client.project());
+                let from = &found.project;
+                let to = client.project();
                 output::note(format!(
                     "Warning: restoring a backup of project {from} into project {to}; --project selects another"
                 ));
@@ -276,7 +277,8 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
             let is_newest = newest.get(&backup.series) == Some(&&backup.id);
             let [good, verified] = [good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
                 .map(|at| if is_newest { age(at, OffsetDateTime::now_utc()) } else { String::new() });
-            let (at, size) = (output::time(&backup.created_at), output::bytes(backup.size));
+            let at = output::time(&backup.created_at);
+            let size = output::bytes(backup.size);
             let kind = backup.kind.to_uppercase();
             table.row([
                 &names.label(backup),

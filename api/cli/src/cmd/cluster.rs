@@ -288,8 +288,8 @@ async fn rotate_ca(context: &Context) -> Result<()> {
 }
 
 async fn update_certificate(context: &Context, certificate: &FilePath, private_key: &FilePath) -> Result<()> {
-    let (cluster_certificate, cluster_certificate_key) =
-        (crate::edit::file(certificate)?, crate::edit::file(private_key)?);
+    let cluster_certificate = crate::edit::file(certificate)?;
+    let cluster_certificate_key = crate::edit::file(private_key)?;
     let fingerprint = basalt_client::pem_fingerprint(&cluster_certificate)?;
     let wanted = Certificate { cluster_certificate, cluster_certificate_key };
     context.client()?.replace(Path::of("cluster/certificate"), &wanted, None).await?;
@@ -310,7 +310,8 @@ async fn list(context: &Context, output: Output) -> Result<()> {
         let headings = ["NAME", "URL", "ROLES", "ARCHITECTURE", "FAILURE DOMAIN", "DESCRIPTION", "STATE", "MESSAGE"];
         let mut table = Table::new(headings);
         for m in &members {
-            let (roles, status) = (m.roles.join("\n"), m.status.to_uppercase());
+            let roles = m.roles.join("\n");
+            let status = m.status.to_uppercase();
             let row = [&m.server_name, &m.url, &roles, &m.architecture, &m.failure_domain, &m.description, &status];
             table.row(row.into_iter().chain([&m.message]));
         }

@@ -226,7 +226,8 @@ async fn say_what_waits(context: &Context, client: &Client, before: &Instance, a
         return;
     }
     let empty = Map::new();
-    let (old, new) = (&before.config, after.unwrap_or(&empty));
+    let old = &before.config;
+    let new = after.unwrap_or(&empty);
     let changed: BTreeSet<&String> =
         old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
     // The change is made. Without the tables there is nothing to add.

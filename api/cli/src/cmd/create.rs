@@ -84,7 +84,9 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
         }
     };
     let system = image.filter(|_| args.vm).and_then(|mut image| image.properties.remove("os"));
-    let (iso, target, is_windows) = (args.iso.take(), args.target.take(), args.windows);
+    let iso = args.iso.take();
+    let target = args.target.take();
+    let is_windows = args.windows;
     let only_plans = args.plan;
     let mut wanted = request(&client, args, source, start).await?;
     // Users who name the system themselves also choose its hardware.

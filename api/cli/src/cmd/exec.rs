@@ -114,7 +114,8 @@ pub(crate) async fn shell(context: &Context, args: Shell) -> Result<u8> {
 
 async fn attach(session: Session, interactive: bool, no_input: bool) -> Result<u8> {
     let (sender, control) = mpsc::channel(16);
-    let (out, err) = (tokio::io::stdout(), tokio::io::stderr());
+    let out = tokio::io::stdout();
+    let err = tokio::io::stderr();
     let raw = (interactive && io::stdin().is_terminal()).then(Raw::enter).transpose()?;
     let follow = async {
         if interactive { terminal::follow_size(sender).await } else { terminal::follow_signals(sender).await }

@@ -69,7 +69,7 @@ pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
         ..args.format.request()
     };
     let of = Path::of("instances").segment(&args.instance);
-    save(context, &client, (of, args.instance.as_str()), args.file.as_deref(), wanted).await
+    save(context, &client, of, args.instance.as_str(), args.file.as_deref(), wanted).await
 }
 
 /// Returns when the server deletes a temporary backup, in case that nobody is left to do it.
@@ -82,7 +82,8 @@ pub(crate) fn expiry() -> Result<String> {
 pub(crate) async fn save(
     context: &Context,
     client: &Client,
-    (of, name): (Path, &str),
+    of: Path,
+    name: &str,
     file: Option<&FilePath>,
     mut wanted: Post,
 ) -> Result<()> {
@@ -96,10 +97,10 @@ pub(crate) async fn save(
     let mut volumes = Vec::new();
     let saved = async {
         if wanted.with_volumes {
-            download_volumes(client, (name, &made), file, &mut volumes).await?;
+            download_volumes(client, name, &made, file, &mut volumes).await?;
         }
         let own = of.clone().with_some("without-volumes", wanted.with_volumes.then_some("true"));
-        download(client, (own, backup), file, "").await
+        download(client, own, backup, file, "").await
     };
     let saved = match Box::pin(saved).await {
         Err(error) => {
@@ -145,7 +146,8 @@ async fn server_reason(client: &Client, made: &Operation) -> Option<String> {
 /// Saves the volumes of an instance's backup in the directory of its `file`. Adds each to `saved` with its file.
 async fn download_volumes(
     client: &Client,
-    (instance, made): (&str, &Operation),
+    instance: &str,
+    made: &Operation,
     file: Option<&FilePath>,
     saved: &mut Vec<(String, PathBuf)>,
 ) -> Result<()> {
@@ -161,7 +163,7 @@ async fn download_volumes(
         let prefix = volume_prefix(own_file, &volume);
         let AttachedVolume { id, pool, name, .. } = volume;
         let of = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
-        let file = download(&client, (of, &id), directory, &prefix).await?;
+        let file = download(&client, of, &id, directory, &prefix).await?;
         saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }
     Ok(())
@@ -179,7 +181,8 @@ pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> Str
 /// Returns the path of the file; `None` if that is standard output. `prefix` precedes the name that the server proposes.
 async fn download(
     client: &Client,
-    (of, backup): (Path, &str),
+    of: Path,
+    backup: &str,
     file: Option<&FilePath>,
     prefix: &str,
 ) -> Result<Option<PathBuf>> {

@@ -239,12 +239,12 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
     match command {
         Command::Push { mut paths, directories, set } => {
             let target = read(&paths.pop().unwrap_or_default())?;
-            Box::pin(push(context, client, (&paths, target), directories, set)).await
+            Box::pin(push(context, client, &paths, target, directories, set)).await
         }
         Command::Pull { mut paths, directories, dereference, from } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| Ok(from.select(read(path)?))).collect::<Result<_>>()?;
-            Box::pin(pull(context, client, (sources, &target), directories, dereference.into())).await
+            Box::pin(pull(context, client, sources, &target, directories, dereference.into())).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
         Command::Delete { files } => {

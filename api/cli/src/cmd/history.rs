@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn gaps_are_left_out() {
-        let (cpu, memory) = (vec![None, Some(0.25), None], vec![None, Some(2048.0), None]);
+        let cpu = vec![None, Some(0.25), None];
+        let memory = vec![None, Some(2048.0), None];
         let points = points(&basalt_types::history::History { start: 60, step: 10, cpu, memory, ..Default::default() });
         assert_eq!(table(&points, true).csv(), "1970-01-01T00:01:10Z,25.0,,2048,,,,,\n");
     }

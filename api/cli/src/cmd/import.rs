@@ -43,7 +43,7 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     let name = match if is_alone { None } else { volumes::find(&args.file)? } {
         Some((instance, volumes)) => {
             send(context, &client, names.0, |feed| {
-                client.upload_with_volumes(instances, (&instance, &volumes), names, feed)
+                client.upload_with_volumes(instances, &instance, &volumes, names, feed)
             })
             .await?
         }

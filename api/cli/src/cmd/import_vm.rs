@@ -114,7 +114,7 @@ pub(crate) async fn import(context: &Context, args: ImportVm) -> Result<()> {
     let mut made = Made::default();
     let interrupt = Cell::new(Interrupt::Ends);
     let done = {
-        let mut work = Box::pin(run(context, &client, args, (&mut made, &interrupt)));
+        let mut work = Box::pin(run(context, &client, args, &mut made, &interrupt));
         tokio::select! {
             done = &mut work => done,
             ended = terminal::end_is_wanted() => match interrupt.get() {
@@ -136,10 +136,12 @@ async fn run(
     context: &Context,
     client: &Client,
     args: ImportVm,
-    (made, interrupt): (&mut Made, &Cell<Interrupt>),
+    made: &mut Made,
+    interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let mut source = Source::read(&args.file, &pairs::plain(&args.disks)?)?;
-    let (mut disks, mut sizes) = (Vec::new(), Vec::new());
+    let mut disks = Vec::new();
+    let mut sizes = Vec::new();
     for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
         let Some(file) = file else {
             sizes.push(disk.size.unwrap_or_default());
@@ -178,7 +180,7 @@ async fn run(
         return output::print(&output::yaml(&plan)?);
     }
     verify(source.sums).await?;
-    Box::pin(create((client, args.storage.as_deref()), &plan, disks, (made, interrupt))).await?;
+    Box::pin(create(client, args.storage.as_deref(), &plan, disks, made, interrupt)).await?;
     context.say(format!("Created instance {}", plan.name))
 }
 
@@ -229,14 +231,16 @@ async fn verify(sums: Vec<Sum>) -> Result<()> {
 
 /// Creates the instance with its first disk, then the volumes for the others, on the same member.
 async fn create(
-    (client, pool): (&Client, Option<&str>),
+    client: &Client,
+    pool: Option<&str>,
     plan: &Plan,
     disks: Vec<Option<Reader>>,
-    (made, interrupt): (&mut Made, &Cell<Interrupt>),
+    made: &mut Made,
+    interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let mut disks = disks.into_iter();
     let first = disks.next().flatten().context("the VM has no disk")?;
-    Box::pin(send(client, (Path::of("instances"), pool), (plan.index(), first), interrupt)).await?;
+    Box::pin(send(client, Path::of("instances"), pool, plan.index(), first, interrupt)).await?;
     (made.instance, made.is_protected) = (Some(plan.name.clone()), plan.is_protected());
     go_on(interrupt)?;
     if plan.volumes.is_empty() {
@@ -251,7 +255,7 @@ async fn create(
     let mut attached = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
         if let Some(disk) = disk {
-            Box::pin(send(&owner, (Path::volumes(pool), None), (volume.index(), disk), interrupt)).await?;
+            Box::pin(send(&owner, Path::volumes(pool), None, volume.index(), disk, interrupt)).await?;
         } else {
             interrupt.set(Interrupt::Waits);
             owner.create_volume(pool, &volume.empty()).await?;
@@ -276,15 +280,17 @@ fn go_on(interrupt: &Cell<Interrupt>) -> Result<()> {
 /// Sends a disk with its index to a collection, as a backup file.
 async fn send(
     client: &Client,
-    (to, pool): (Path, Option<&str>),
-    (index, mut disk): (Index, Reader),
+    to: Path,
+    pool: Option<&str>,
+    index: Index,
+    mut disk: Reader,
     interrupt: &Cell<Interrupt>,
 ) -> Result<()> {
     let runs = disk.runs().await?;
     let (out, file) = tokio::io::duplex(BUFFER);
     let (bar, mut feed) = progress::transfer(&format!("Importing {}", index.name));
     let write = async {
-        match write(out, &index, (&mut disk, &runs), &mut feed).await {
+        match write(out, &index, &mut disk, &runs, &mut feed).await {
             // The server has answered already, and says why.
             Err(error) if is_unread(&error) => {}
             written => written?,
@@ -310,7 +316,8 @@ async fn send(
 async fn write(
     mut out: DuplexStream,
     index: &Index,
-    (disk, runs): (&mut Reader, &Runs),
+    disk: &mut Reader,
+    runs: &Runs,
     feed: &mut basalt_client::Progress,
 ) -> Result<()> {
     out.write_all(&pack::before(index, runs)?).await?;

@@ -96,7 +96,8 @@ fn concerns(warning: &Warning, instance: &Instance) -> bool {
 }
 
 fn describe(full: &Full) -> Result<String> {
-    let (instance, state) = (&full.instance, &full.state);
+    let instance = &full.instance;
+    let state = &full.state;
     let mut text = String::new();
     let mut line = |label: &str, value: &str| {
         if value.is_empty() { Ok(()) } else { writeln!(text, "{label}: {value}") }
@@ -186,8 +187,10 @@ mod tests {
 
     #[test]
     fn a_failure_is_reported_after_a_move_until_the_next_start() {
-        let (used, failed) = ("2026-01-01T10:00:00Z".to_owned(), "2026-01-01T11:00:00Z".to_owned());
-        let (name, location) = ("v1".to_owned(), "node2".to_owned());
+        let used = "2026-01-01T10:00:00Z".to_owned();
+        let failed = "2026-01-01T11:00:00Z".to_owned();
+        let name = "v1".to_owned();
+        let location = "node2".to_owned();
         let moved = Instance { name, location, status_code: state::STOPPED, last_used_at: used, ..Instance::default() };
         let warning = Warning {
             kind: FAILURE.into(),

@@ -257,7 +257,8 @@ fn in_project(client: &Client, project: &str) -> Client {
 /// Creates a storage volume, unless it exists.
 async fn ensure_volume(context: &Context, client: &Client, wanted: Volume) -> Result<()> {
     let Volume { pool, project, name, kind, content_type, description, config, source, .. } = wanted;
-    let (client, what) = (in_project(client, &project), format!("storage volume {pool}/{name}"));
+    let client = in_project(client, &project);
+    let what = format!("storage volume {pool}/{name}");
     match client.get::<volume::Volume>(Path::volumes(&pool).segment(&name)).await {
         Ok(now) => {
             keeps(context, &what, others(&config, &now.config).map(|(key, _)| key));
@@ -354,7 +355,8 @@ async fn ensure_profile(context: &Context, client: &Client, wanted: Profile) -> 
     devices.append(&mut now.value.devices);
     let mut config = wanted.config.clone();
     config.append(&mut now.value.config);
-    let (keys, names) = (others(&wanted.config, &config), others(&wanted.devices, &devices));
+    let keys = others(&wanted.config, &config);
+    let names = others(&wanted.devices, &devices);
     keeps(context, &doing(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
     let put = profile::Put { description: Some(now.value.description), config: Some(config), devices: Some(devices) };
     client.replace_object::<Profile>(&wanted.name, &put, now.etag.as_deref()).await.with_context(doing)

@@ -65,13 +65,15 @@ pub(crate) async fn login(context: &Context, args: Login) -> Result<()> {
     remotes.remotes.insert(name.clone(), remote);
     context.conf.save(&remotes)?;
     context.conf.set_credential(&name, Some(credential))?;
-    let (method, hint) = (who.authentication_method, hint.unwrap_or_default());
+    let method = who.authentication_method;
+    let hint = hint.unwrap_or_default();
     context.say(format!("Logged in to {name} as {method}/{}{hint}", who.name))
 }
 
 /// Returns the remote with this address, or a new one.
 async fn by_address(context: &Context, args: &Login) -> Result<(String, Remote)> {
-    let (target, remotes) = (&args.target, context.conf.remotes()?);
+    let target = &args.target;
+    let remotes = context.conf.remotes()?;
     ensure!(target.contains([':', '.']), "there is no remote {target:?}: see `basalt remote list`, or give a URL");
     let fingerprint = basalt_client::pem_fingerprint(&basalt_client::server_certificate(target).await?)?;
     let address = Client::https(target, &fingerprint, None)?.endpoint();

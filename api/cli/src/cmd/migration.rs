@@ -35,7 +35,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             output.list(&moves, || {
                 let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "STATUS", "PROGRESS", "SINCE"]);
                 for m in &moves {
-                    let (status, since) = (m.status.to_uppercase(), output::time(&m.since));
+                    let status = m.status.to_uppercase();
+                    let since = output::time(&m.since);
                     table.row([&m.instance, &m.project, &m.from, &m.to, &status, &m.progress, &since]);
                 }
                 table

@@ -172,8 +172,10 @@ async fn list(client: &Client, all_projects: bool, output: Output) -> Result<()>
         for n in &networks {
             let key = |key: &str| n.config.get(key).map_or("", String::as_str);
             let managed = if n.managed { "YES" } else { "NO" };
-            let (used, state) = (n.used_by.len().to_string(), n.status.to_uppercase());
-            let (v4, v6) = (key("ipv4.address"), key("ipv6.address"));
+            let used = n.used_by.len().to_string();
+            let state = n.status.to_uppercase();
+            let v4 = key("ipv4.address");
+            let v6 = key("ipv6.address");
             let cells = [&n.project, &n.name, &n.kind, managed, v4, v6, &n.description, &used, &state];
             table.row(cells.into_iter().skip(left_out));
         }

@@ -163,7 +163,8 @@ pub(crate) async fn change<T: Keyed>(
 pub(crate) async fn edit<T: Keyed>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
     let mut now = client.get_tagged::<T>(path.clone()).await?;
     let shown = serde_json::to_value(&now.value)?;
-    let (description, config) = (now.value.description().clone(), now.value.config().clone());
+    let description = now.value.description().clone();
+    let config = now.value.config().clone();
     let wanted = crate::edit::edit(&Editable { description, config, location: None }, &shown, editor)?;
     if let Some(warning) = wanted.unmoved(&shown) {
         output::note(warning);

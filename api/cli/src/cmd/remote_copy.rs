@@ -46,8 +46,10 @@ pub(crate) fn shown(given: Option<&str>, name: &str) -> String {
 /// the waiting target if there is one, and `receive` that of the target, with its mode and the waiting source.
 pub(crate) async fn copy(
     context: &Context,
-    (from, to): (&Client, &Client),
-    (mode, doing): (Mode, &str),
+    from: &Client,
+    to: &Client,
+    mode: Mode,
+    doing: &str,
     send: impl AsyncFn(Option<Target>) -> basalt_client::Result<Operation>,
     receive: impl AsyncFn(&'static str, Target) -> basalt_client::Result<Operation>,
 ) -> Result<()> {

@@ -101,14 +101,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Rename { instance, name, new_name } => Ok(client.rename_snapshot(&instance, &name, &new_name).await?),
         Command::Restore { instance, name, stateful, with_volumes } => {
-            let root = restore(context, &client, (&instance, &name), stateful);
-            volumes::restore(context, &client, (&instance, &name), with_volumes, Box::pin(root)).await
+            let root = restore(context, &client, &instance, &name, stateful);
+            volumes::restore(context, &client, &instance, &name, with_volumes, Box::pin(root)).await
         }
         Command::Delete { instance, names, with_volumes } => {
             for name in names {
                 if with_volumes {
                     // First: a repeated command finds them through the instance's snapshot.
-                    volumes::delete(context, &client, (&instance, &name)).await?;
+                    volumes::delete(context, &client, &instance, &name).await?;
                 }
                 let operation = client.delete_snapshot(&instance, &name).await?;
                 context.follow(&client, &operation, &format!("Deleting {instance}/{name}")).await?;
@@ -118,7 +118,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-async fn restore(context: &Context, client: &Client, (instance, name): (&str, &str), stateful: bool) -> Result<()> {
+async fn restore(context: &Context, client: &Client, instance: &str, name: &str, stateful: bool) -> Result<()> {
     let operation = client.restore_snapshot(instance, name, stateful).await?;
     let ended = context.follow(client, &operation, &format!("Restoring {instance}")).await?;
     let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());

@@ -100,22 +100,22 @@ async fn start_one(context: &Context, client: Client, name: String, stateless: b
 }
 
 pub(crate) async fn stop(context: &Context, args: Stop) -> Result<()> {
-    each(context, args.how, (Action::Stop, args.stateful), "Stopping").await
+    each(context, args.how, Action::Stop, args.stateful, "Stopping").await
 }
 
 pub(crate) async fn restart(context: &Context, args: Restart) -> Result<()> {
-    each(context, args, (Action::Restart, false), "Restarting").await
+    each(context, args, Action::Restart, false, "Restarting").await
 }
 
 pub(crate) async fn pause(context: &Context, names: Names) -> Result<()> {
-    each(context, Restart { names, force: false, timeout: None }, (Action::Freeze, false), "Pausing").await
+    each(context, Restart { names, force: false, timeout: None }, Action::Freeze, false, "Pausing").await
 }
 
 pub(crate) async fn resume(context: &Context, names: Names) -> Result<()> {
-    each(context, Restart { names, force: false, timeout: None }, (Action::Unfreeze, false), "Resuming").await
+    each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, false, "Resuming").await
 }
 
-async fn each(context: &Context, args: Restart, (action, stateful): (Action, bool), doing: &str) -> Result<()> {
+async fn each(context: &Context, args: Restart, action: Action, stateful: bool, doing: &str) -> Result<()> {
     let client = context.client()?;
     let timeout = args.timeout.map_or(NO_TIMEOUT, i64::from);
     let wanted = StatePut { force: args.force, timeout, stateful, ..put(action) };

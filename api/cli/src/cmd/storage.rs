@@ -124,7 +124,8 @@ async fn list(client: &Client, output: Output) -> Result<()> {
     output.list(&pools, || {
         let mut table = Table::new(["NAME", "DRIVER", "DESCRIPTION", "USED BY", "STATE"]);
         for pool in &pools {
-            let (used, state) = (pool.used_by.len().to_string(), pool.status.to_uppercase());
+            let used = pool.used_by.len().to_string();
+            let state = pool.status.to_uppercase();
             table.row([&pool.name, &pool.driver, &pool.description, &used, &state]);
         }
         table
@@ -146,7 +147,8 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
         Some(member) => vec![member],
         None => client.object::<Pool>(name).await?.value.locations,
     };
-    let (mut shares, mut failed) = (Vec::new(), Vec::new());
+    let mut shares = Vec::new();
+    let mut failed = Vec::new();
     for member in members {
         // A standalone host does not accept a target.
         let target = Some(member.as_str()).filter(|member| *member != "none");

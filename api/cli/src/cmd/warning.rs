@@ -100,9 +100,12 @@ async fn list(context: &Context, client: &Client, every: bool, output: Output) -
             "MESSAGE",
         ]);
         for w in &warnings {
-            let (count, seen, message) = (w.count.to_string(), output::time(&w.last_seen_at), &w.last_message);
+            let count = w.count.to_string();
+            let seen = output::time(&w.last_seen_at);
+            let message = &w.last_message;
             let about = w.entity_url.trim_prefix("/1.0/");
-            let (status, severity) = (w.status.to_uppercase(), w.severity.to_uppercase());
+            let status = w.status.to_uppercase();
+            let severity = w.severity.to_uppercase();
             table.row([&w.uuid, &w.kind, about, &status, &severity, &count, &w.project, &w.location, &seen, message]);
         }
         table

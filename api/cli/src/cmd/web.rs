@@ -32,7 +32,8 @@ pub(crate) async fn web(context: &Context, args: Web) -> Result<()> {
 
 /// Prints a link, and on standard error what to know about it.
 pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpose: &str) -> Result<()> {
-    let (endpoint, public) = (client.endpoint(), link.fingerprint.is_empty());
+    let endpoint = client.endpoint();
+    let public = link.fingerprint.is_empty();
     if !context.is_quiet() {
         output::note(format!("{purpose}. It works once, until {}.", output::time(&link.expires_at)));
         if !public {

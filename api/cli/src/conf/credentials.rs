@@ -33,7 +33,8 @@ impl Conf {
             return Ok(());
         }
         all.extend(credential.map(|credential| (remote.to_owned(), credential)));
-        let (directory, text) = (self.directory()?, toml::to_string(&all)?);
+        let directory = self.directory()?;
+        let text = toml::to_string(&all)?;
         let write = || -> io::Result<()> {
             std::fs::create_dir_all(directory)?;
             // A temporary file has mode 0600 from the start.

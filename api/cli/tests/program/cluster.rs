@@ -21,7 +21,8 @@ fn a_plan_moves_nothing() {
     let shown = text(&running.run(&["move", "web", "--target", "node2", "--plan"]).stdout);
     assert!(shown.contains("to: node2\n") && shown.contains("guest: runs\n"), "{shown}");
     let listed = text(&running.run(&["cluster", "evacuate", "node1", "--plan", "-f", "csv"]).stdout);
-    let (db, web) = ("db,default,node1,,is stopped and stays", "web,default,node1,node2,moves while it runs,,,");
+    let db = "db,default,node1,,is stopped and stays";
+    let web = "web,default,node1,node2,moves while it runs,,,";
     assert_eq!(listed, format!("{db},,1.50GiB,device srv is tied to this member\n{web}\n"));
     let listed = text(&running.run(&["cluster", "rebalance", "--plan", "-f", "csv"]).stdout);
     assert_eq!(listed, "c1,default,node1,node2,moves and restarts,1.9s,,\n");
@@ -47,7 +48,8 @@ fn a_move_whose_member_was_restarted_says_where_the_instance_is() {
 fn a_member_is_fenced_once_its_end_is_confirmed() {
     let running = Running::start(true);
     let planned = running.run(&["cluster", "fence", "node1", "-f", "csv"]);
-    let (db, web) = ("db,default,,stays down,device srv is tied to this member\n", "web,default,node2,starts there,\n");
+    let db = "db,default,,stays down,device srv is tied to this member\n";
+    let web = "web,default,node2,starts there,\n";
     assert_eq!((planned.status.code(), text(&planned.stdout)), (Some(0), format!("{db}{web}")));
     let said = text(&planned.stderr);
     assert!(said.starts_with("Nothing was changed: turn node1 off") && said.contains("--confirm"), "{said}");
@@ -115,7 +117,8 @@ profiles:
 fn a_recovery_says_first_what_it_has_found() {
     let running = Running::start(true);
     let looked = running.run(&["recover", "--pool", "fast,driver=dir,source=/srv/fast,location=node2"]);
-    let (found, said) = (text(&looked.stdout), text(&looked.stderr));
+    let found = text(&looked.stdout);
+    let said = text(&looked.stderr);
     assert_eq!(looked.status.code(), Some(0), "{said}");
     assert!(
         found.contains("mail") && said.contains("Missing: Network \"lab\"") && said.contains("--yes"),

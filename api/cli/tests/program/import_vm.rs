@@ -50,7 +50,8 @@ fn a_file_that_is_found_by_its_name_has_the_size_of_its_disk() {
     if !has_qemu() {
         return;
     }
-    let (conf, ovf) = ("memory: 256\nscsi0: tank:vm-100-disk-0,size=0.0625G", OVF.replace("10737418240", "67108864"));
+    let conf = "memory: 256\nscsi0: tank:vm-100-disk-0,size=0.0625G";
+    let ovf = OVF.replace("10737418240", "67108864");
     for (description, id, file) in
         [(("100.conf", conf), "scsi0", "vm-100-disk-0"), (("lab.ovf", ovf.as_str()), "vmdisk1", "lab-disk001.vmdk")]
     {

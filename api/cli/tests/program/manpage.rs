@@ -4,7 +4,8 @@ use crate::server::Running;
 
 #[test]
 fn each_command_has_a_page_with_its_options() {
-    let (running, scratch) = (Running::start(true), tempfile::tempdir().unwrap());
+    let running = Running::start(true);
+    let scratch = tempfile::tempdir().unwrap();
     let directory = scratch.path().join("man1");
     assert_eq!(running.run(&["manpage", directory.to_str().unwrap()]).status.code(), Some(0));
     let page = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();

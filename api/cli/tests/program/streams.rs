@@ -95,7 +95,8 @@ fn a_loop_keeps_the_rest_of_its_list() {
 
 /// Reads from the terminal until `wanted` appears.
 fn expect(screen: &mut std::fs::File, wanted: &str) {
-    let (mut seen, mut buffer) = (Vec::new(), [0; 256]);
+    let mut seen = Vec::new();
+    let mut buffer = [0; 256];
     while !text(&seen).contains(wanted) {
         let length = screen.read(&mut buffer).unwrap();
         assert!(length > 0, "the terminal closed: {}", text(&seen));

@@ -76,7 +76,8 @@ impl MemoryFiles {
     }
 
     fn children(&self, path: &Path) -> Vec<FileEntry> {
-        let (path, tree) = (Path::new("/").join(path), lock(&self.0));
+        let path = Path::new("/").join(path);
+        let tree = lock(&self.0);
         let child = |(name, entry): (&PathBuf, &Entry)| {
             let name = name.file_name().filter(|_| name.parent() == Some(&path))?.to_owned();
             Some(FileEntry { name, attributes: entry.attributes.clone() })

@@ -41,7 +41,8 @@ impl Call {
             Some(earlier) => wait::without_older(why, earlier, &[]),
             None => Some(why.to_owned()),
         };
-        let (mut waiting, mut failed) = (Found::new(), Found::new());
+        let mut waiting = Found::new();
+        let mut failed = Found::new();
         for (id, why) in answers.into_iter().flat_map(|(_, errors)| errors) {
             let Some(user) = users.get(&id) else { continue };
             match news(user, &why).filter(|new| !wait::waits_for_start(new)) {

@@ -81,11 +81,13 @@ impl Restore {
         let (id, snapshots, command) = match record {
             Record::Instance(instance, snapshots, saved) => {
                 addresses = saved;
-                let (id, ids) = (Id::Instance(instance.id), snapshots.iter().map(|snapshot| snapshot.id).collect());
+                let id = Id::Instance(instance.id);
+                let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
                 (id, ids, Command::Instance(InstanceCommand::Import { instance, snapshots }))
             }
             Record::Volume(volume, snapshots) => {
-                let (id, ids) = (Id::Volume(volume.id), snapshots.iter().map(|snapshot| snapshot.id).collect());
+                let id = Id::Volume(volume.id);
+                let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
                 (id, ids, Command::Volume(VolumeCommand::Create { volume, snapshots }))
             }
         };
@@ -133,7 +135,7 @@ impl Content {
         };
         let delivered = match arrived {
             Some(arrived) => arrived.reported(handle, made).await,
-            None => wait::following(tasks, (handle, PROGRESS), id.volume(), made).await,
+            None => wait::following(tasks, handle, PROGRESS, id.volume(), made).await,
         };
         if let Err(error) = delivered {
             let is_gone = call.latest().volume(id.volume()).is_none();

@@ -59,7 +59,8 @@ pub(crate) async fn raise(call: &Call, id: VolumeId, bytes: u64) -> Result<Strin
         }
         None => {
             let volume = view.volumes.get(&id).ok_or_else(gone)?;
-            let (description, mut config) = (volume.description.clone(), volume.config.clone());
+            let description = volume.description.clone();
+            let mut config = volume.config.clone();
             let old = set(&mut config);
             let update = VolumeCommand::Update { id, expect: None, description, config };
             (format!("storage volume {}", volume.name), old, Command::Volume(update))

@@ -71,8 +71,9 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
         return Ok((found.id.into(), format!("/1.0/instances/{}", found.name)));
     }
     call.other_target()?;
-    let (pool, project) = (call.pool(&body.pool)?, call.project()?);
-    let found = named(&call.view, (&pool.name, &project), &body.name, call.target())?;
+    let pool = call.pool(&body.pool)?;
+    let project = call.project()?;
+    let found = named(&call.view, &pool.name, &project, &body.name, call.target())?;
     Ok((found.id, volume_resource::url(found)))
 }
 
@@ -85,7 +86,8 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
     let (volume, source) = source(&call, &body)?;
     refuse(wait::lost_owner(&call.view, volume))?;
-    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), manual_time(clock::now()));
+    let id = SnapshotId(uuid::Uuid::now_v7());
+    let at = manual_time(clock::now());
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),
         volume,
@@ -138,7 +140,7 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     }
     let pool = import::pool(&call.view, &project, &pool, &index)?;
     let name = if name.is_empty() { &index.name } else { &name };
-    let (restore, warnings) = checked(&call, (&call.pool(pool.as_str())?, name), file, false)?;
+    let (restore, warnings) = checked(&call, &call.pool(pool.as_str())?, name, file, false)?;
     outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
 }
 

@@ -75,7 +75,7 @@ pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice,
                     series = Some(of.id);
                     handle.metadata("backup", backup.id.clone().into());
                     let what = format!("{} of {}", of.index.name, clock::text(backup.created_at));
-                    (what, attempt(&call, (&backup_target, &backup.id), &pool, &handle).await)
+                    (what, attempt(&call, &backup_target, &backup.id, &pool, &handle).await)
                 }
                 (None, Choice::Id(_)) => return Err(Error::NotFound("Backup".into())),
                 (None, Choice::Random) => return Err(Error::Refused(format!("the target {name} has no backups yet"))),
@@ -113,14 +113,15 @@ fn choose<'a>(all: &'a [StoredSeries], choice: &Choice) -> Option<(&'a StoredSer
 
 async fn attempt(
     call: &Call,
-    (backup_target, id): (&BackupTarget, &str),
+    backup_target: &BackupTarget,
+    id: &str,
     pool: &str,
     handle: &Handle,
 ) -> Result<(), Error> {
     let file = call.ports.backup_targets.open(&backup_target.name, id, true).await?;
     let is_instance = file.index().config.container.is_some();
     if is_instance {
-        Box::pin(try_instance(call, (&backup_target.name, file), pool, handle)).await
+        Box::pin(try_instance(call, &backup_target.name, file, pool, handle)).await
     } else {
         try_volume(call, file, pool, handle).await
     }
@@ -132,7 +133,8 @@ fn throwaway_name() -> String {
 
 async fn try_instance(
     call: &Call,
-    (backup_target, file): (&BackupTargetName, Box<dyn BackupFile>),
+    backup_target: &BackupTargetName,
+    file: Box<dyn BackupFile>,
     pool: &str,
     handle: &Handle,
 ) -> Result<(), Error> {

@@ -42,7 +42,8 @@ pub async fn run_due(service: &Arc<Service>) {
         if !due(&view, me, clock::now()).iter().any(|(other, id)| other.name == target.name && *id == series) {
             continue;
         }
-        let (who, parameters) = (Identity::with(Trust::Full), Parameters::default());
+        let who = Identity::with(Trust::Full);
+        let parameters = Parameters::default();
         let call = Call { service: Arc::clone(service), who, view, parameters };
         let begun = verify::start(call, target, Choice::NewestOf(series), String::new());
         if let Some(handle) = begun.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
@@ -70,7 +71,8 @@ fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, V
 }
 
 fn last_scheduled(target: &BackupTarget, now: Timestamp) -> Option<Timestamp> {
-    let (schedule, now) = (VERIFY_SCHEDULE.of(&target.config)?, now.0 / MINUTE);
+    let schedule = VERIFY_SCHEDULE.of(&target.config)?;
+    let now = now.0 / MINUTE;
     let mut times = (now.saturating_sub(LOOK_BACK)..=now).rev().map(|minute| Timestamp(minute * MINUTE));
     times.find(|at| schedule.names(calendar::minute(*at)))
 }
@@ -88,7 +90,9 @@ mod tests {
         let hour = |number: u64| Timestamp(number * 60 * MINUTE);
         let target = BackupTarget { config: map(&[("verify.schedule", "@daily")]), ..testing::backup_target("nas") };
         let volume = CustomVolume { config: map(&[("backups.target", "nas")]), ..testing::volume("default", "mail") };
-        let (id, owner, other) = (volume.id, volume.owner, NodeId(9));
+        let id = volume.id;
+        let owner = volume.owner;
+        let other = NodeId(9);
         let mut state = ClusterState::default();
         state.members.insert(owner, testing::member(owner, "m1"));
         state.members.insert(other, testing::member(other, "m9"));

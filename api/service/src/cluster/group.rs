@@ -106,20 +106,21 @@ pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
     let members = Some(names(body.members.unwrap_or_default())?);
     let config = body.config.map(|given| spec::merged(&Map::new(), given));
-    update(&call, &group, (body.description.unwrap_or_default(), config), members).await
+    update(&call, &group, body.description.unwrap_or_default(), config, members).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
     let members = body.members.map(names).transpose()?;
     let config = body.config.map(|given| spec::merged(&group.config, given));
-    update(&call, &group, (body.description.unwrap_or_else(|| group.description.clone()), config), members).await
+    update(&call, &group, body.description.unwrap_or_else(|| group.description.clone()), config, members).await
 }
 
 async fn update(
     call: &Call,
     group: &Group,
-    (description, config): (String, Option<Map>),
+    description: String,
+    config: Option<Map>,
     members: Option<BTreeSet<MemberName>>,
 ) -> Outcome {
     call.check_tag(|| etag::of(&show(call, group)))?;

@@ -327,7 +327,8 @@ mod tests {
         let mut state = ClusterState { feature_level: 2, ..ClusterState::default() };
         let member = testing::member(NodeId(2), "node2");
         assert_eq!(condition(&state, &member), ("Online", "Fully operational".into()));
-        let (id, at) = (WarningId(uuid::Uuid::from_u128(1)), Timestamp(1));
+        let id = WarningId(uuid::Uuid::from_u128(1));
+        let at = Timestamp(1);
         let message = "node1 cannot reach 127.0.0.2:8444; heartbeats arrive".to_owned();
         let raise = WarningCommand::Raise { id, cause: member.unreachable(), message: message.clone(), at };
         state.apply(&Command::Warning(raise)).unwrap();
@@ -365,7 +366,8 @@ mod tests {
 
     #[test]
     fn the_message_says_whether_an_evacuation_is_done() {
-        let (state, order) = (ClusterState::default(), Order { task: Task::Evacuate(Mode::Own), at: Timestamp(1) });
+        let state = ClusterState::default();
+        let order = Order { task: Task::Evacuate(Mode::Own), at: Timestamp(1) };
         let member = testing::member(NodeId(2), "node2");
         let shown = |order| condition(&state, &Member { duty: Duty::Evacuated, order, ..member.clone() });
         assert_eq!(shown(Some(order)), ("Evacuated", "Its instances are still being moved or stopped".into()));

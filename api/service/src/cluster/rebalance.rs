@@ -42,7 +42,8 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
     };
     let new = New { description: "Rebalancing cluster", may_cancel: true, ..New::default() };
     call.start(new, |call, handle| async move {
-        let (mut moved, mut failed) = (0, Vec::new());
+        let mut moved = 0;
+        let mut failed = Vec::new();
         for (at, step) in steps.iter().enumerate() {
             handle.completed();
             match execute(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {

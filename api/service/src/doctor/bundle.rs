@@ -41,7 +41,8 @@ pub fn complete(
 ) -> Bundle {
     let mut secrets = Secrets::default();
     let cluster = cluster(state, standing, &mut secrets);
-    let (storage, guests) = (storage(state, &mut secrets), guests(state, &mut secrets));
+    let storage = storage(state, &mut secrets);
+    let guests = guests(state, &mut secrets);
     let network = |one: &Network| json!({"name": one.name, "project": one.project, "type": one.kind.as_str(), "config": secrets.shown(&one.config)});
     let networks: Value = state.networks.values().map(network).collect();
     // Only now are all secrets known.
@@ -57,7 +58,8 @@ pub fn complete(
 }
 
 fn cluster(state: &ClusterState, standing: &Standing, secrets: &mut Secrets) -> Value {
-    let (mut members, mut projects) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut projects = Vec::new();
     for member in state.members.values() {
         let host = &member.announced;
         members.push(json!({
@@ -78,7 +80,9 @@ fn cluster(state: &ClusterState, standing: &Standing, secrets: &mut Secrets) -> 
 }
 
 fn storage(state: &ClusterState, secrets: &mut Secrets) -> Value {
-    let (mut pools, mut volumes, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+    let mut pools = Vec::new();
+    let mut volumes = Vec::new();
+    let mut targets = Vec::new();
     for pool in state.pools.values() {
         let own = pool.member_config.iter();
         let own: Value =
@@ -101,7 +105,8 @@ fn storage(state: &ClusterState, secrets: &mut Secrets) -> Value {
 }
 
 fn guests(state: &ClusterState, secrets: &mut Secrets) -> Value {
-    let (mut instances, mut profiles) = (Vec::new(), Vec::new());
+    let mut instances = Vec::new();
+    let mut profiles = Vec::new();
     for instance in state.instances.values() {
         let spec = &instance.spec;
         instances.push(json!({

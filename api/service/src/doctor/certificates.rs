@@ -11,7 +11,8 @@ pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let check = |pem: &str, name: &str, severity: &str, remedy: &str| {
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
         let until = pem.parse_x509().ok()?.validity().not_after;
-        let (end, day) = (u64::try_from(until.timestamp()).unwrap_or_default(), until.to_datetime().date());
+        let end = u64::try_from(until.timestamp()).unwrap_or_default();
+        let day = until.to_datetime().date();
         let (severity, verb) = if end < now.secs() { (severity, "expired") } else { (WARNING, "expires") };
         let what = format!("{name} {verb} on {day}");
         (end < now.secs() + NOTICE).then(|| Finding::new(severity, "certificates", what, remedy))

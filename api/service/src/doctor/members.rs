@@ -81,7 +81,8 @@ pub(crate) fn compare(state: &ClusterState, answers: &Answers, all: &mut Checkup
     all.add("members", []);
     all.add("releases", releases(state));
     if state.members.len() > 1 {
-        let (ports, mtu) = (ports(&all.hosts, answers), mtu(&all.hosts));
+        let ports = ports(&all.hosts, answers);
+        let mtu = mtu(&all.hosts);
         all.add("ports", ports);
         all.add("mtu", mtu);
         all.add("clocks", answers.iter().filter_map(|(name, answer)| Some(skew(answer)?.at(name))));
@@ -104,7 +105,8 @@ fn releases(state: &ClusterState) -> Option<Finding> {
 fn skew(answer: &Answer) -> Option<Finding> {
     let Answer::Checked { checkup, sent, received } = answer else { return None };
     let host = checkup.hosts.values().next()?;
-    let (ahead, behind) = (host.ended.saturating_sub(received.0), sent.0.saturating_sub(host.began));
+    let ahead = host.ended.saturating_sub(received.0);
+    let behind = sent.0.saturating_sub(host.began);
     let (skew, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     let severity = if skew >= HARMFUL_SKEW { ERROR } else { WARNING };
     let what = format!("its clock is at least {} s {direction} that of the member that was asked", skew / 1_000_000);

@@ -40,7 +40,9 @@ impl Bed {
             // A slow answer is no sign of a wrong clock.
             answers.insert(name.into(), Answer::Checked { checkup, sent: days_ago(1), received: NOW.plus_secs(4) });
         }
-        let (me, learners, applied) = (NodeId(1), Vec::new(), Version(1));
+        let me = NodeId(1);
+        let learners = Vec::new();
+        let applied = Version(1);
         let standing = Standing {
             me,
             leader: Some(me),
@@ -72,7 +74,8 @@ impl Bed {
     }
 
     fn warn(&mut self, kind: Kind, status: Status, message: &str) {
-        let (id, message) = (WarningId(self.state.cluster_id), message.to_owned());
+        let id = WarningId(self.state.cluster_id);
+        let message = message.to_owned();
         let cause = Cause { kind, project: None, entity: "/1.0/storage-pools/p".into(), node: Some(NodeId(2)) };
         self.state
             .warnings
@@ -163,9 +166,11 @@ fn certificates_are_reported_before_they_expire() {
 #[test]
 fn backups_must_be_recent_and_verified() {
     let mut bed = Bed::new();
-    let (config, created_at) = (map(&[("backups.target", "nas")]), days_ago(9));
+    let config = map(&[("backups.target", "nas")]);
+    let created_at = days_ago(9);
     let volume = CustomVolume { config, created_at, stage: Stage::Ready, ..testing::volume("default", "mail") };
-    let (id, target) = (volume.id, testing::backup_target("nas"));
+    let id = volume.id;
+    let target = testing::backup_target("nas");
     bed.state.volumes.insert(id, volume);
     bed.expect(&["note [backups]"]);
     bed.state.backup_targets.insert(target.name.clone(), target.clone());
@@ -193,14 +198,17 @@ fn a_bundle_has_no_secrets() {
     let devices = BTreeMap::from([("eth0".to_owned(), config.clone())]);
     let state = &mut bed.state;
     (state.secrets.ca_key, state.secrets.api_key, state.config) = (MARKER.into(), MARKER.into(), config.clone());
-    let (mut instance, mut profile) = (testing::instance("c1"), testing::profile("p"));
+    let mut instance = testing::instance("c1");
+    let mut profile = testing::profile("p");
     (instance.spec.config, instance.spec.devices) = (config.clone(), devices.clone());
     (profile.config, profile.devices, profile.description) = (config.clone(), devices, MARKER.into());
     instance.spec.description = MARKER.into();
-    let (mut pool, mut volume) = (testing::pool("p"), testing::volume("p", "v"));
+    let mut pool = testing::pool("p");
+    let mut volume = testing::volume("p", "v");
     (pool.config, volume.config) = (config.clone(), config.clone());
     pool.member_config.insert(NodeId(1), config.clone());
-    let (mut project, mut target) = (testing::project("lab"), testing::backup_target("nas"));
+    let mut project = testing::project("lab");
+    let mut target = testing::backup_target("nas");
     (project.config, target.config) = (config.clone(), config.clone());
     state.members.get_mut(&NodeId(1)).unwrap().config = config;
     state.instances.insert(instance.id, instance);

@@ -51,7 +51,8 @@ pub(crate) async fn added(call: &Call, fingerprint: &Fingerprint, requests: &Ima
 
 /// Adds an image whose files this member has stored. Returns the metadata of the operation.
 pub(crate) async fn stored(call: &Call, facts: ImageFacts, requests: &ImageOptions) -> Metadata {
-    let (fingerprint, size) = (facts.fingerprint.clone(), facts.size);
+    let fingerprint = facts.fingerprint.clone();
+    let size = facts.size;
     pull::add(&call.tasks, facts, &Offer::default(), requests).await?;
     announce(call, &fingerprint, size, requests).await
 }

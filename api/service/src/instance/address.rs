@@ -92,7 +92,9 @@ mod tests {
 
     #[test]
     fn addresses_of_the_source_give_way_to_own_ones() {
-        let (one, two, three) = ("00:16:3e:00:00:01", "00:16:3e:00:00:02", "00:16:3e:00:00:03");
+        let one = "00:16:3e:00:00:01";
+        let two = "00:16:3e:00:00:02";
+        let three = "00:16:3e:00:00:03";
         let source = nic("lab", one, "10.9.0.5");
         for (given, present, left, warnings) in [
             (source.clone(), Devices::new(), nic("lab", "", ""), 2),

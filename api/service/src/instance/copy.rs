@@ -154,7 +154,9 @@ mod tests {
 
     #[test]
     fn hardware_addresses_of_the_source_are_dropped() {
-        let (key, one, two) = ("volatile.eth0.hwaddr", "00:16:3e:00:00:01", "00:16:3e:00:00:02");
+        let key = "volatile.eth0.hwaddr";
+        let one = "00:16:3e:00:00:01";
+        let two = "00:16:3e:00:00:02";
         assert!(!stays(key, &map(&[(key, one)]), &map(&[(key, one)])));
         assert!(stays(key, &map(&[(key, two)]), &map(&[(key, one)])));
         assert!(!stays(key, &Map::new(), &map(&[(key, one)])));

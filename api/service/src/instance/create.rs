@@ -52,7 +52,9 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     {
         call.trace_instance("read-for-copy", source);
     }
-    let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
+    let id = instance.id;
+    let name = instance.name.clone();
+    let project = instance.project.clone();
     let with_volumes = match volumes.filter(|volumes| !volumes.is_empty()) {
         Some(volumes) => Some((volumes, instance)),
         None => {
@@ -112,7 +114,8 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
     let probe = instance(&call, Post { source: without, ..body.clone() })?;
     check_lacks(&call, &probe)?;
     let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
-    let (name, project) = (probe.name, probe.project);
+    let name = probe.name;
+    let project = probe.project;
     if call.view.instance(&project, &name).is_some() {
         return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
     }
@@ -126,7 +129,8 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
         call.view = call.latest();
         body.source = local(&fingerprint);
         let mut instance = instance(&call, body)?;
-        let (id, starts_later) = (instance.id, defer_start(&call, &mut instance));
+        let id = instance.id;
+        let starts_later = defer_start(&call, &mut instance);
         call.propose(command(&call, instance)).await?;
         wait::created(&call.tasks, id, &handle).await?;
         call.happened("instance-created", format!("/1.0/instances/{name}"), Some(&project));

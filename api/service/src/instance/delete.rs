@@ -75,7 +75,8 @@ fn deleting(call: &Call, instance: Instance) -> Outcome {
 
 /// Says at once what is left to do: nobody knows when the member is back.
 fn put_off(call: &Call, instance: &Instance) -> Outcome {
-    let (view, name) = (call.latest(), &instance.name);
+    let view = call.latest();
+    let name = &instance.name;
     let member = render::member(&view, instance.placement.owner().map(|(owner, _)| owner));
     let warning = if view.instances.contains_key(&instance.id) {
         format!("{name} is deleted when member {member} is back online, and keeps its name until then")

@@ -44,7 +44,8 @@ pub(crate) fn source(call: &Call, source: &Source) -> Result<Option<Image>, Erro
 }
 
 fn image(call: &Call, source: &Source) -> Result<Image, Error> {
-    let (view, project) = (&call.view, call.image_project()?);
+    let view = &call.view;
+    let project = call.image_project()?;
     let found: Option<ImageKey> = if !source.fingerprint.is_empty() {
         view.find_image(&project, &source.fingerprint)
     } else if !source.alias.is_empty() {

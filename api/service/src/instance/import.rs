@@ -210,7 +210,8 @@ pub(crate) fn record(
     left_out.extend(place.identify(&mut spec, &Foreign::from(found), is_renamed(wanted, index, found)));
     spec.devices = spec::devices(&call.view, spec.devices, &Default::default())?;
     let spec = spec::complete(&call.view, &project, spec, None)?;
-    let (id, now) = (InstanceId(uuid::Uuid::now_v7()), clock::now());
+    let id = InstanceId(uuid::Uuid::now_v7());
+    let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
         // The indexes of old releases say nothing of them.

@@ -73,7 +73,8 @@ impl Proposal {
             return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
         }
         let guest = guest(&call.view, instance, &plan, to);
-        let (id, expect) = (instance.id, Some(instance.generation));
+        let id = instance.id;
+        let expect = Some(instance.generation);
         let planned = Box::new(plan.clone());
         let command = Command::Instance(match guest {
             Guest::RunsOn => {
@@ -96,7 +97,7 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
         None if let Some(why) = view.paused_migration_blocker(instance) => Guest::Stops(why),
         None if view.can_move_unstopped(instance) => {
-            view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
+            view.volume_that_stops(instance, &plan.project, &plan.spec).map_or(Guest::RunsOn, Guest::Stops)
         }
         None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
         None => stops("it is about to start or stop"),
@@ -115,7 +116,8 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
         stopped::check(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
     let planned = plan::follow(&call, instance.id, &mut command, &body.planned_member)?;
-    let (before, after) = ((&instance.project, &instance.spec), (&plan.project, &plan.spec));
+    let before = (&instance.project, &instance.spec);
+    let after = (&plan.project, &plan.spec);
     let warning = spec::lost_interface::warning(&call.view, before, after);
     let MovePlan { name, project, .. } = plan;
     let alone = body.instance_only || body.container_only;
@@ -133,7 +135,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     let operation = call.start(new, |call, handle| async move {
         let mut result = Map::new();
         if let Some(landing) = landing
-            && let Some(down) = end(&call, (instance.id, landing), live, &handle).await?
+            && let Some(down) = end(&call, instance.id, landing, live, &handle).await?
         {
             result.extend(down);
             if let Some(rounds) = wait::rounds(&call.tasks, instance.id).await {
@@ -143,7 +145,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
         let url = format!("/1.0/instances/{name}");
         call.happened("instance-migrated", url.clone(), Some(&project));
         if alone {
-            delete_snapshots(&call, instance.id, (&url, &project)).await?;
+            delete_snapshots(&call, instance.id, &url, &project).await?;
         }
         Ok(result)
     });
@@ -155,10 +157,11 @@ pub(crate) async fn shift(call: &Call, instance: &Instance, to: NodeId, handle: 
     let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
     let url = format!("/1.0/instances/{name}");
     let plan = Box::new(MovePlan { target, project, name, spec });
-    let (to, expect) = (Some(to), Some(generation));
+    let to = Some(to);
+    let expect = Some(generation);
     let shift = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
     if let Some(landing) = begin(call, instance, Command::Instance(shift)).await? {
-        end(call, (id, landing), true, handle).await?;
+        end(call, id, landing, true, handle).await?;
     }
     call.happened("instance-migrated", url, Some(&instance.project));
     Ok(())
@@ -177,7 +180,8 @@ async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Opt
 /// Waits for the end of a move. Returns metadata on the downtime, if the move was `live`.
 async fn end(
     call: &Call,
-    (id, landing): (InstanceId, Epoch),
+    id: InstanceId,
+    landing: Epoch,
     live: bool,
     handle: &Handle,
 ) -> Result<Option<Map<String, Value>>, Error> {
@@ -223,7 +227,7 @@ pub(crate) fn abort(id: InstanceId, target_epoch: Epoch) -> InstanceCommand {
 }
 
 /// Deletes the snapshots that an instance had before its move. They are kept until the move has succeeded.
-async fn delete_snapshots(call: &Call, id: InstanceId, (url, project): (&str, &ProjectName)) -> Result<(), Error> {
+async fn delete_snapshots(call: &Call, id: InstanceId, url: &str, project: &ProjectName) -> Result<(), Error> {
     let snapshots: Vec<Snapshot> = call.view.snapshots_of(id).cloned().collect();
     for snapshot in snapshots {
         match call.propose(Command::Snapshot(SnapshotCommand::Delete { instance: id, id: snapshot.id })).await {

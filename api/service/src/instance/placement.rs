@@ -18,7 +18,8 @@ use crate::outcome::{self, Shown};
 pub fn explained(call: &Call, instance: &Instance) -> Option<Placement> {
     let Some(Placed { cause, from, why }) = instance.pending.placed.as_deref() else {
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
-        let (cause, message) = ("import".into(), "Imported on this member".into());
+        let cause = "import".into();
+        let message = "Imported on this member".into();
         return is_imported.then(|| Placement { cause, message, reason: String::new() });
     };
     let from = from.and_then(|node| call.view.members.get(&node));

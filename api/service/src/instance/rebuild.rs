@@ -82,7 +82,8 @@ fn said(image: &Image) -> impl Iterator<Item = (String, String)> {
 /// Returns the command that rebuilds the instance as `spec` says.
 fn request(instance: &Instance, mut spec: Spec) -> Command {
     volatile::change_past(&mut spec.config);
-    let (id, expect) = (instance.id, Some(instance.generation));
+    let id = instance.id;
+    let expect = Some(instance.generation);
     let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too: false, at: clock::now(), expect };
     Command::Instance(rebuild)
 }

@@ -47,7 +47,7 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     } else {
         differences(&call, (&source, &target), body.source.refresh_exclude_older)
     };
-    let (wanted, warnings) = configuration(&call, (&source, &target), &body)?;
+    let (wanted, warnings) = configuration(&call, &source, &target, &body)?;
     call.trace_instance("read-for-copy", &source);
     let content = (CopyOf { source: source.id, point, snapshots }, obsolete);
     outcome::warned(in_place(call, target, content, wanted, body.source).await, warnings)
@@ -71,7 +71,8 @@ fn differences(
 /// Returns the spec that `target` gets, and warnings. Without one, only its content is refreshed.
 fn configuration(
     call: &Call,
-    (source, target): (&Instance, &Instance),
+    source: &Instance,
+    target: &Instance,
     body: &Post,
 ) -> Result<(Option<Spec>, Vec<String>), Error> {
     let has_changes = !body.config.is_empty() || !body.devices.is_empty() || body.profiles.is_some();
@@ -81,7 +82,7 @@ fn configuration(
         Err(why) => return Ok((None, vec![refresh_config::unchanged(target, &why)])),
     };
     check_member(call, target)?;
-    let kept = not_changed(call, (source, target), &new);
+    let kept = not_changed(call, source, target, &new);
     // A key in the request also replaces one that the copy would keep.
     let mut given = new.config.clone();
     given.retain(|key, _| body.config.contains_key(key) && VOLATILE.rest(key).is_none());
@@ -110,7 +111,7 @@ fn check_member(call: &Call, copy: &Instance) -> Result<(), Error> {
 }
 
 /// Returns a warning if the request asks for something that only a `new` copy can get.
-fn not_changed(call: &Call, (source, target): (&Instance, &Instance), new: &Spec) -> Option<String> {
+fn not_changed(call: &Call, source: &Instance, target: &Instance, new: &Spec) -> Option<String> {
     let pool = |instance: &Instance| call.view.root_pool(&instance.project, &instance.spec);
     let asked = [
         ("storage pool", ![pool(source), pool(target)].contains(&call.view.root_pool(&target.project, new))),
@@ -131,7 +132,8 @@ async fn in_place(
     let id = target.id;
     let source_id = source.source;
     let command = |expect| {
-        let (source, obsolete) = (Box::new(source.clone()), obsolete.clone());
+        let source = Box::new(source.clone());
+        let obsolete = obsolete.clone();
         Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
     };
     stopped::check(&call, &target, &command(None), RUNS)?;
@@ -148,7 +150,7 @@ async fn in_place(
     call.start(new, |call, handle| async move {
         handle.progress("fs_progress", "Refreshing the root file system");
         let ended = wait::job::ended(&call.tasks, id.into(), job);
-        wait::following(&call.tasks, (&handle, "fs_progress"), id.into(), ended).await?;
+        wait::following(&call.tasks, &handle, "fs_progress", id.into(), ended).await?;
         if let Some(wanted) = wanted
             && let Some(warning) = refresh_config::finish(&call, id, wanted).await
         {

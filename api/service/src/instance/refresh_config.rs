@@ -21,7 +21,8 @@ use crate::spec;
 /// Returns what becomes of `copy`, given the spec of a `new` copy. It keeps its identity, its pool, the protection of its
 /// data, and whether it starts with its host. The disk of a VM, and any other that only grows, does not shrink.
 pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
-    let (project, present) = (&copy.project, &copy.spec);
+    let project = &copy.project;
+    let present = &copy.spec;
     new.config.retain(|key, _| instance::VOLATILE.rest(key).is_none());
     for key in [instance::SECURITY_PROTECTION_DELETE.name(), instance::BOOT_AUTOSTART.name()] {
         take(&mut new.config, &present.config, key);
@@ -90,7 +91,8 @@ pub(crate) fn unchanged(copy: &Instance, why: &Error) -> String {
 }
 
 async fn update(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Error> {
-    let (expect, spec) = (Some(copy.generation), Box::new(volatile::without_present(&copy.spec, spec)));
+    let expect = Some(copy.generation);
+    let spec = Box::new(volatile::without_present(&copy.spec, spec));
     call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expect, spec })).await.map(drop)
 }
 

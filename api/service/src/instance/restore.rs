@@ -65,7 +65,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     spec.config.extend(wanted.spec.saved_memory_keys().filter(|_| stateful));
     let mut warnings = Vec::new();
     if may_edit {
-        warnings = adapt_disks_and_addresses(&call.view, instance, (&wanted, stateful), &mut spec);
+        warnings = adapt_disks_and_addresses(&call.view, instance, &wanted, stateful, &mut spec);
     } else if keeps_configuration {
         warnings.push("only the disk was restored, as you may not edit the configuration".to_owned());
     }
@@ -74,7 +74,9 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
     stay_stopped(call, instance).await?;
     call.propose(command).await?;
     let new = New { ..call.instance_operation("Restoring snapshot", instance) };
-    let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
+    let id = instance.id;
+    let name = instance.name.clone();
+    let project = instance.project.clone();
     let asked = call.latest().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
 
     call.start(new, |call, handle| async move {
@@ -122,7 +124,8 @@ fn command(instance: &Instance, wanted: &Snapshot, spec: &Spec) -> Command {
 fn adapt_disks_and_addresses(
     view: &StateView,
     instance: &Instance,
-    (wanted, stateful): (&Snapshot, bool),
+    wanted: &Snapshot,
+    stateful: bool,
     spec: &mut Spec,
 ) -> Vec<String> {
     let with = |spec: &Spec| command(instance, wanted, spec);
@@ -159,7 +162,9 @@ fn has_same_settings(one: &Spec, other: &Spec) -> bool {
 
 /// Starts an instance, and waits until it runs.
 pub(super) async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
-    let (intent, stop, at) = (Intent::Running, StopMode::default(), clock::now());
+    let intent = Intent::Running;
+    let stop = StopMode::default();
+    let at = clock::now();
     call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
     let request = call.latest().instances.get(&id).map_or(0, |instance| instance.run.request);
     wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::not_started)
@@ -168,7 +173,8 @@ pub(super) async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
 /// Returns the spec of the snapshot, except for what must not change: the kind, the origin, the current pool and the
 /// protection of the data. Also returns what was left out of it because it no longer exists.
 fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<String>) {
-    let (project, present) = (&instance.project, &instance.spec);
+    let project = &instance.project;
+    let present = &instance.spec;
     let mut spec = Spec { kind: present.kind, origin: present.origin.clone(), ..wanted.spec.clone() };
     // A copied snapshot has the numbers and hardware addresses of its source.
     let own = |key: &str| keys::VOLATILE.rest(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();

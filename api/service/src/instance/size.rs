@@ -23,7 +23,8 @@ pub(crate) fn add(config: &mut Map, instance_type: &str) -> Result<(), Error> {
 }
 
 fn limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
-    let (mut cpus, mut memory) = (None, None);
+    let mut cpus = None;
+    let mut memory = None;
     for part in instance_type.split('-') {
         let (unit, number) = part.split_at_checked(1)?;
         let number = number.parse::<f64>().ok().filter(|number| (0.01..=100_000.0).contains(number))?;

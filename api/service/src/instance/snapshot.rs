@@ -61,7 +61,8 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
             SnapshotCommand::Create { instance, id, name, at, expires_at }
         })
     };
-    let (root, given) = (Volume::root(&call.view, &instance), (body.name.as_str(), body.expires_at.as_deref()));
+    let root = Volume::root(&call.view, &instance);
+    let given = (body.name.as_str(), body.expires_at.as_deref());
     let NewSnapshot { id, name, .. } = new_snapshot::propose(&call, root, given, command).await?;
     let new = operation_of(&call, "Snapshotting instance", &instance, &name);
     let url = url(&instance, &name);

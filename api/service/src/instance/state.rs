@@ -32,7 +32,8 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     let action =
         body.action.ok_or_else(|| Error::invalid("action", "is missing: start, stop, restart, freeze or unfreeze"))?;
     let memory = memory::wanted(state, instance, body)?;
-    let (runs, frozen) = (instance.runs(), instance.phase() == Some(Phase::Frozen));
+    let runs = instance.runs();
+    let frozen = instance.phase() == Some(Phase::Frozen);
     let starts = instance.current_report().is_some_and(Report::starts_by_itself);
     // Until it is stopped, such an instance cannot be renamed.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;

@@ -82,7 +82,7 @@ pub(crate) fn leave_out(
     if is_own {
         given.entry(TEMPLATES.to_owned()).or_default();
     }
-    let theirs = (is_foreign || source.is_some()).then(|| keep_devices(&call.view, (source, instance), devices));
+    let theirs = (is_foreign || source.is_some()).then(|| keep_devices(&call.view, source, instance, devices));
     let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
     let ours = (!ignored.is_empty()).then(warning);
     let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
@@ -91,11 +91,7 @@ pub(crate) fn leave_out(
 
 /// Keeps the addresses and the disks of a copy in the `devices` that were read from its source, which is `None` on
 /// another server. Returns warnings.
-fn keep_devices(
-    view: &StateView,
-    (source, copy): (Option<&Instance>, &Instance),
-    devices: &mut Devices,
-) -> Vec<String> {
+fn keep_devices(view: &StateView, source: Option<&Instance>, copy: &Instance, devices: &mut Devices) -> Vec<String> {
     let mut spec = Spec { devices: std::mem::take(devices), ..copy.spec.clone() };
     let addresses =
         source.map(|source| address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices));

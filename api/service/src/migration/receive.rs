@@ -53,7 +53,8 @@ pub(crate) struct Begun<R> {
 
 /// Starts the operation that receives what is wanted.
 pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, wanted: W) -> Outcome {
-    let (new, payload_kind) = (wanted.operation(&call)?, wanted.payload_kind());
+    let new = wanted.operation(&call)?;
+    let payload_kind = wanted.payload_kind();
     let lease = call.lease();
     match mode {
         Mode::Pull(peer) => {

@@ -69,8 +69,10 @@ pub async fn get(call: Call, name: String) -> Shown<wire::AddressSet> {
 
 pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
     let name = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let (description, addresses) = (body.description, trimmed(body.addresses));
-    let (config, project) = (config(body.config)?, call.network_project()?);
+    let description = body.description;
+    let addresses = trimmed(body.addresses);
+    let config = config(body.config)?;
+    let project = call.network_project()?;
     let set = AddressSet { description, project, config, addresses, ..AddressSet::new(name) };
     let id = set.id();
     propose(&call, set, Expect::Absent).await?;

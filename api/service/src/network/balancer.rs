@@ -41,7 +41,8 @@ fn show(balancer: &Balancer) -> wire::Balancer {
 fn ports(given: Vec<wire::BalancerPort>) -> Result<Vec<BalancerPort>, Error> {
     let port = |(at, port): (usize, wire::BalancerPort)| {
         let protocol = port.protocol.parse().map_err(|why| Error::invalid(format!("ports[{at}].protocol"), why))?;
-        let (description, listen_port) = (port.description, port.listen_port);
+        let description = port.description;
+        let listen_port = port.listen_port;
         Ok(BalancerPort { description, protocol, listen_port, target_backend: port.target_backend })
     };
     given.into_iter().enumerate().map(port).collect()
@@ -112,7 +113,8 @@ pub async fn create(call: Call, name: String, body: wire::Balancer) -> Outcome {
     };
     listen::check_cluster_ports(&call, &network, balancer.listen, &of_balancer(&balancer)).await?;
     let location = url(&network, balancer.listen);
-    let (source, project) = (path(&network, balancer.listen), network.project.clone());
+    let source = path(&network, balancer.listen);
+    let project = network.project.clone();
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen: balancer.listen };
     listen::check_proxies(&call, &network, &of_balancer(&balancer), &BTreeSet::new())?;
     let expect = Expect::Absent;
@@ -151,7 +153,8 @@ pub async fn patch(call: Call, name: String, listen: String, body: wire::Balance
 
 async fn update(call: &Call, network: NetworkKey, present: &Balancer, balancer: Balancer) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let (source, project) = (path(&network, present.listen), network.project.clone());
+    let source = path(&network, present.listen);
+    let project = network.project.clone();
     listen::check_proxies(call, &network, &of_balancer(&balancer), &of_balancer(present))?;
     let expect = Expect::Present(call.bound_to(present.generation));
     let put = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
@@ -163,7 +166,8 @@ async fn update(call: &Call, network: NetworkKey, present: &Balancer, balancer: 
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let (network, Balancer { listen, .. }) = find(&call, &name, &listen)?;
-    let (source, project) = (path(&network, listen), network.project.clone());
+    let source = path(&network, listen);
+    let project = network.project.clone();
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.happened_in("network-load-balancer-deleted", source, &project);

@@ -92,9 +92,11 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     listen::check_proxies(&call, &network, &of_forward(&forward), &BTreeSet::new())?;
     call.check_network_follows(&network).await?;
     let location = url(&network, forward.listen);
-    let (source, project) = (path(&network, forward.listen), network.project.clone());
+    let source = path(&network, forward.listen);
+    let project = network.project.clone();
     let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
-    let (made, expect) = (Box::new(forward.clone()), Expect::Absent);
+    let made = Box::new(forward.clone());
+    let expect = Expect::Absent;
     let put = NetworkCommand::PutForward { network: network.clone(), forward: made, expect };
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network.clone(), added.version, removal).await?;
@@ -130,7 +132,8 @@ async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Fo
     listen::check_cluster_ports(call, &network, forward.listen, &of_forward(&forward)).await?;
     listen::check_proxies(call, &network, &of_forward(&forward), &of_forward(present))?;
     call.check_network_follows(&network).await?;
-    let (source, project) = (path(&network, present.listen), network.project.clone());
+    let source = path(&network, present.listen);
+    let project = network.project.clone();
     let expect = Expect::Present(call.bound_to(present.generation));
     let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
     let updated = call.propose(Command::Network(put)).await?;
@@ -143,7 +146,8 @@ async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Fo
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let (network, Forward { listen, .. }) = find(&call, &name, &listen)?;
     call.check_network_follows(&network).await?;
-    let (source, project) = (path(&network, listen), network.project.clone());
+    let source = path(&network, listen);
+    let project = network.project.clone();
     let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.happened_in("network-forward-deleted", source, &project);

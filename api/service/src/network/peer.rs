@@ -93,7 +93,8 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
         generation: Generation(1),
     };
     let location = url(&network, &peer.name);
-    let (source, project) = (path(&network, &peer.name), network.project.clone());
+    let source = path(&network, &peer.name);
+    let project = network.project.clone();
     let removal = Command::Network(NetworkCommand::RemovePeer { network: network.clone(), name: peer.name.clone() });
     let put = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
     let added = call.propose(Command::Network(put)).await?;
@@ -118,7 +119,8 @@ pub async fn patch(call: Call, name: String, peer: String, body: Put) -> Outcome
 
 async fn update(call: &Call, network: NetworkKey, present: &Peer, peer: Peer) -> Outcome {
     call.check_tag(|| tag(present))?;
-    let (source, project) = (path(&network, &present.name), network.project.clone());
+    let source = path(&network, &present.name);
+    let project = network.project.clone();
     let expect = Expect::Present(call.bound_to(present.generation));
     call.propose(Command::Network(NetworkCommand::PutPeer { network, peer: Box::new(peer), expect })).await?;
     call.happened_in("network-peer-updated", source, &project);
@@ -127,7 +129,8 @@ async fn update(call: &Call, network: NetworkKey, present: &Peer, peer: Peer) ->
 
 pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let (network, Peer { name, .. }) = find(&call, &name, &peer)?;
-    let (source, network) = (path(&network.id(), &name), network.id());
+    let source = path(&network.id(), &name);
+    let network = network.id();
     let project = network.project.clone();
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
     let deleted = call.propose(Command::Network(removal)).await?;

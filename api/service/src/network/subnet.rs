@@ -40,7 +40,8 @@ const LOWEST_MTU: u32 = 1280;
 
 /// Returns a warning if a network was `before` in another subnet, and fixed addresses were left behind there.
 pub(crate) fn left_behind(call: &Call, before: &Network) -> Option<String> {
-    let (view, id) = (call.latest(), before.id());
+    let view = call.latest();
+    let id = before.id();
     view.networks.get(&id).filter(|now| !now.subnets().eq(before.subnets()))?;
     let users = call.seen(view.stranded_on(&id));
     let (first, more) = users.split_first()?;
@@ -242,7 +243,8 @@ mod tests {
 
     #[test]
     fn none_stays_none_and_own_addresses_are_kept() {
-        let (view, all) = (StateView::default(), ProjectName::default_project());
+        let view = StateView::default();
+        let all = ProjectName::default_project();
         let config = concrete(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
         assert_eq!(config, map(&[("ipv4.address", "none")]));
         let given = map(&[("ipv4.address", "10.3.4.1/24"), ("ipv6.address", "none")]);
@@ -254,7 +256,8 @@ mod tests {
 
     #[test]
     fn logical_networks_get_both_families_and_an_uplink() {
-        let (view, all) = (StateView::default(), ProjectName::default_project());
+        let view = StateView::default();
+        let all = ProjectName::default_project();
         assert!(concrete(&view, &all, NetworkKind::Ovn, Map::new(), None).unwrap_err().to_string().contains("network"));
         let config = concrete(&view, &all, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with("/24") && config["ipv6.address"].ends_with("/64"));
@@ -266,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_bridge_for_the_cluster_has_space_for_instances_and_headers() {
-        let (view, all) = (StateView::default(), ProjectName::default_project());
+        let view = StateView::default();
+        let all = ProjectName::default_project();
         let config = concrete(&view, &all, NetworkKind::Bridge, map(&[("bridge.scope", "cluster")]), None).unwrap();
         assert!(config["ipv4.address"].ends_with(".1/18"), "{config:?}");
         assert_eq!(config["bridge.mtu"], "1430");

@@ -83,7 +83,8 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let name = ZoneName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let zone = Zone { description: body.description, config: config(body.config)?, ..Zone::new(name, project) };
     let location = url(&zone);
-    let (name, project) = (zone.name.clone(), zone.project.clone());
+    let name = zone.name.clone();
+    let project = zone.project.clone();
     let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let added = call.propose(Command::Zone(put)).await?;
     call.happened("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));

@@ -38,7 +38,7 @@ async fn update(call: &Call, name: &str, body: Put, replace: bool) -> Outcome {
     if let Some(key) = pool::CEPH.into_iter().find(differs) {
         return Err(Error::invalid(format!("config.{key}"), "cannot be changed once the pool exists"));
     }
-    let grown = grow(call, &pool, part, (&shown, &wanted)).await?;
+    let grown = grow(call, &pool, part, &shown, &wanted).await?;
     let options = pool::BTRFS_MOUNT_OPTIONS.text(&wanted).filter(|_| pool.kind == PoolKind::Btrfs);
     if let Some(options) = options.filter(|options| pool::BTRFS_MOUNT_OPTIONS.text(&shown) != Some(*options)) {
         // Wrong ones would keep the pool closed after the next start.
@@ -76,11 +76,13 @@ async fn grow(
     call: &Call,
     pool: &Pool,
     part: Option<NodeId>,
-    (shown, wanted): (&Map, &Map),
+    shown: &Map,
+    wanted: &Map,
 ) -> Result<Option<(NodeId, String)>, Error> {
     let mut size = None;
     for key in pool::TABLE.iter().filter(|entry| entry.local).map(|entry| entry.name) {
-        let (held, asked) = (shown.get(key), wanted.get(key));
+        let held = shown.get(key);
+        let asked = wanted.get(key);
         // A change for all members does not name what belongs to each.
         if held == asked || part.is_none() && asked.is_none() {
             continue;

@@ -69,7 +69,8 @@ fn parse(text: &str) -> Option<SocketAddr> {
 
 /// Checks that the API listens on an address of this host; `None` for all of them.
 fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
-    let (ip, port) = (wanted.ip(), wanted.port());
+    let ip = wanted.ip();
+    let port = wanted.port();
     if port != listen.port() {
         return Err(format!("basaltd listens on port {}: see its configuration file", listen.port()));
     }

@@ -169,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_profile_takes_no_place_from_devices_of_its_users() {
-        let (mut state, mut user) = (ClusterState::default(), testing::instance("c1"));
+        let mut state = ClusterState::default();
+        let mut user = testing::instance("c1");
         let profile = testing::profile("default");
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
         user.spec.devices = nic("own", "eth5");
@@ -194,7 +195,8 @@ mod tests {
 
     #[test]
     fn an_instance_gets_no_two_profiles_with_one_place() {
-        let (mut state, mut spec) = (ClusterState::default(), testing::instance("c1").spec);
+        let mut state = ClusterState::default();
+        let mut spec = testing::instance("c1").spec;
         let present = spec.clone();
         for (name, device) in [("default", "a"), ("more", "b")] {
             let nic = map(&[("type", "nic"), ("nictype", "p2p"), ("name", "eth0")]);
@@ -212,12 +214,14 @@ mod tests {
 
     #[test]
     fn only_saved_data_has_a_disk_at_the_path_of_a_profile() {
-        let (mut state, before) = (ClusterState::default(), testing::instance("c1").spec);
+        let mut state = ClusterState::default();
+        let before = testing::instance("c1").spec;
         let profile = Profile { devices: disk("/data"), ..testing::profile("default") };
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
         let view = StateView::new(Version(1), Arc::new(state));
         let devices = [("own".to_owned(), disk("/data/").remove("shared").unwrap())].into();
-        let (spec, project) = (Spec { devices, ..before.clone() }, ProjectName::default_project());
+        let spec = Spec { devices, ..before.clone() };
+        let project = ProjectName::default_project();
         assert_eq!(complete(&view, &project, spec.clone(), Some(&before)).unwrap(), spec);
         let refused = check_paths(&view, &project, &spec, None).unwrap_err().to_string();
         assert!(refused.starts_with("devices: the devices own and shared would both have path=/data"), "{refused}");
@@ -227,7 +231,8 @@ mod tests {
 
     #[test]
     fn disks_of_two_profiles_share_a_path_only_if_they_did_before() {
-        let (mut state, mut spec) = (ClusterState::default(), testing::instance("c1").spec);
+        let mut state = ClusterState::default();
+        let mut spec = testing::instance("c1").spec;
         spec.profiles.clear();
         for (name, device) in [("default", "a"), ("more", "b")] {
             let devices = [(device.to_owned(), disk("/data").remove("shared").unwrap())].into();

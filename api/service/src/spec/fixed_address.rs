@@ -77,7 +77,9 @@ mod tests {
         let v6 = reported(&present, "eth1", "ipv6.address", "fd42::5");
         assert_eq!(v6, "device eth1: network lab does not assign fd42::5: set it in the instance");
         assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
-        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Running;
         present.placement = Placement::On { node: NodeId(1), epoch };
         let at = Timestamp(1);
         present.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });

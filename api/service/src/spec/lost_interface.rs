@@ -33,7 +33,8 @@ mod tests {
         let nic = || map(&[("type", "nic"), ("nictype", "p2p")]);
         let profile = Profile { devices: [("eth0".to_owned(), nic())].into(), ..testing::profile("default") };
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
-        let (here, there) = (ProjectName::default_project(), ProjectName::new("lab").unwrap());
+        let here = ProjectName::default_project();
+        let there = ProjectName::new("lab").unwrap();
         let spec = testing::instance("c1").spec;
         let reported = |project: &ProjectName, after: &Spec| warning(&state, (&here, &spec), (project, after));
         assert!(reported(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));

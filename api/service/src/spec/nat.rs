@@ -35,7 +35,8 @@ mod tests {
     fn a_new_proxy_leads_to_an_interface_of_the_instance() {
         let state = ClusterState::default();
         let mut spec = testing::instance("c1").spec;
-        let (listen, connect) = (("listen", "tcp:192.0.2.1:80"), ("connect", "tcp:10.0.0.5:80"));
+        let listen = ("listen", "tcp:192.0.2.1:80");
+        let connect = ("connect", "tcp:10.0.0.5:80");
         spec.devices.insert("web".into(), map(&[("type", "proxy"), ("nat", "true"), listen, connect]));
         let check = |spec: &Spec, present: &Devices| check(&state, &ProjectName::default_project(), spec, present);
         let refused = check(&spec, &Devices::new()).unwrap_err().to_string();

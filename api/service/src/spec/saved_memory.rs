@@ -54,7 +54,8 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     if let Some(device) = UnsavableDevice::of(properties) {
         return Some(device.remedy);
     }
-    let (directory, disk) = ("remove the directory", "set readonly=true");
+    let directory = "remove the directory";
+    let disk = "set readonly=true";
     match device::parse(properties).ok()? {
         Device::Passthrough(_) => Some("attach no hardware of the member"),
         // Those of profiles are for containers.
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn a_vm_whose_memory_is_saved_writes_to_no_other_disk() {
-        let (state, project) = (ClusterState::default(), ProjectName::default_project());
+        let state = ClusterState::default();
+        let project = ProjectName::default_project();
         let check = |spec: &Spec, present: Option<&Spec>| check(&state, &project, spec, present);
         let wanted = [("migration.stateful", "true")];
         let refused = vm(&wanted, DISK);

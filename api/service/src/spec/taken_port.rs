@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_port_that_leads_elsewhere_is_named() {
-        let (mut state, mut other) = (ClusterState::default(), testing::instance("c1"));
+        let mut state = ClusterState::default();
+        let mut other = testing::instance("c1");
         other.spec.devices = proxy("tcp:192.0.2.1:80-90", "true");
         state.instances.insert(other.id, other);
         let reported = |listen: &str, nat: &str| warnings(&state, &proxy(listen, nat), &Devices::new()).concat();

@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_profile_keeps_its_vms_able_to_start() {
-        let (mut state, present) = (ClusterState::default(), testing::profile("default"));
+        let mut state = ClusterState::default();
+        let present = testing::profile("default");
         let user = Instance { spec: vm(&[], &[&[("source", "/dev/sdb")]]), ..testing::instance("v1") };
         state.instances.insert(user.id, user);
         state.profiles.insert((present.project.clone(), present.name.clone()), present.clone());

@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn what_only_creation_reads_cannot_change() {
-        let (state, present) = (state(), map(&[("initial.uid", "5")]));
+        let state = state();
+        let present = map(&[("initial.uid", "5")]);
         let changed = |given: &[(&str, &str)]| changed(&state, map(given), &present);
         assert!(changed(&[("initial.uid", "5"), ("volatile.idmap.last", "[]")]).is_ok());
         assert!(changed(&[]).is_ok());

@@ -27,9 +27,9 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     call.trace_volume("read-for-copy", &source);
     if body.source.refresh {
         let project = call.project()?;
-        let target = find::named(&call.view, (&pool.name, &project), &body.name, call.target()).cloned();
+        let target = find::named(&call.view, &pool.name, &project, &body.name, call.target()).cloned();
         match target {
-            Ok(target) => return refresh(call, target, (source, point), &body.source).await,
+            Ok(target) => return refresh(call, target, source, point, &body.source).await,
             // The first refresh is a copy.
             Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),
@@ -49,7 +49,9 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
         edit::check_enforced(&call, &volume)?;
     }
     let warning = edit::unlimited(&call, &volume);
-    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let id = volume.id;
+    let url = url(&volume);
+    let project = volume.project.clone();
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
     call.propose(Command::Volume(create)).await?;
     let operation = call.start(copying(&call), |call, handle| async move {
@@ -78,7 +80,7 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(CustomVolume, Op
         return Err(Error::invalid("source.name", "does not specify a storage volume"));
     }
     let member = Some(wanted.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
-    let volume = find::named(&call.view, (&pool, &project), name, member).map_err(|error| match error {
+    let volume = find::named(&call.view, &pool, &project, name, member).map_err(|error| match error {
         Error::Invalid { why, .. } => Error::invalid("source.location", why),
         other => other,
     })?;
@@ -119,7 +121,8 @@ pub(crate) fn plan(
 async fn refresh(
     call: Call,
     target: CustomVolume,
-    (source, point): (CustomVolume, Option<SnapshotId>),
+    source: CustomVolume,
+    point: Option<SnapshotId>,
     wanted: &Source,
 ) -> Outcome {
     if source.id == target.id {
@@ -140,7 +143,7 @@ async fn refresh(
     call.start(copying(&call), |call, handle| async move {
         handle.progress("refresh_progress", format!("Refreshing {}", target.name));
         let ended = wait::job::ended(&call.tasks, target.id, job);
-        wait::following(&call.tasks, (&handle, "refresh_progress"), target.id, ended).await?;
+        wait::following(&call.tasks, &handle, "refresh_progress", target.id, ended).await?;
         call.happened("storage-volume-updated", url(&target), Some(&target.project));
         Ok(Map::new())
     })

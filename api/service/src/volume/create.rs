@@ -59,7 +59,9 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
         return Err(Error::invalid("config.size", why));
     }
     let on_fuse = (content == Content::Block).then(|| root_disk::on_fuse(&call.view, &pool.name, pool.kind)).flatten();
-    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let id = volume.id;
+    let url = url(&volume);
+    let project = volume.project.clone();
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
     call.propose(Command::Volume(create)).await?;
     let tasks = call.tasks.clone();

@@ -29,8 +29,9 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
         }
         Kind::Image => return Err(Error::Refused("image volumes are managed by Basalt".into())),
     }
-    let (pool, project) = (call.pool(&place.name)?, call.project()?);
-    let volume = named(&call.view, (&pool.name, &project), &place.volume, member)?;
+    let pool = call.pool(&place.name)?;
+    let project = call.project()?;
+    let volume = named(&call.view, &pool.name, &project, &place.volume, member)?;
     crate::host_access::check_volume(&call.who, &call.view, volume)?;
     Ok(volume.clone())
 }
@@ -42,7 +43,8 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
 /// There is none of that name, or several members have one.
 pub(crate) fn named<'a>(
     view: &'a StateView,
-    (pool, project): (&PoolName, &ProjectName),
+    pool: &PoolName,
+    project: &ProjectName,
     name: &str,
     member: Option<&str>,
 ) -> Result<&'a CustomVolume, Error> {
@@ -112,7 +114,8 @@ pub fn here(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
 /// # Errors
 /// The pool has no root volume of such an instance.
 pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instance, Error> {
-    let (pool, project) = (call.pool(&place.name)?, call.project()?);
+    let pool = call.pool(&place.name)?;
+    let project = call.project()?;
     let named = InstanceName::new(place.volume.as_str()).ok();
     let found = named.and_then(|name| call.view.instance(&project, &name));
     let is_here =
@@ -159,7 +162,7 @@ mod tests {
             state.volumes.insert(volume.id, volume.clone());
         }
         let view = StateView::new(Version(1), Arc::new(state));
-        let found = |member| named(&view, (&source.pool, &source.project), "data", member).unwrap().id;
+        let found = |member| named(&view, &source.pool, &source.project, "data", member).unwrap().id;
         assert_eq!((found(None), found(Some("node2"))), (source.id, incoming.id));
     }
 }

@@ -25,14 +25,15 @@ pub(crate) type Records = (CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>)
 
 pub async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
     // As in Incus, whoever names the member may add a volume with the name of one on another member.
-    let (restore, warnings) = checked(&call, (pool, &name), file, call.target().is_some())?;
+    let (restore, warnings) = checked(&call, pool, &name, file, call.target().is_some())?;
     outcome::warned(restore.upload(call, arrived).await, warnings)
 }
 
 /// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
 pub(crate) fn checked(
     call: &Call,
-    (pool, name): (&Pool, &str),
+    pool: &Pool,
+    name: &str,
     file: Box<dyn BackupFile>,
     may_share_name: bool,
 ) -> Result<(Restore, Vec<String>), Error> {

@@ -75,7 +75,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
 /// Returns the earlier copy of that name. The first refresh has none.
 fn old(call: &Call, pool: &Pool, name: &str) -> Result<Option<CustomVolume>, Error> {
     let project = call.project()?;
-    match find::named(&call.view, (&pool.name, &project), name, call.target()) {
+    match find::named(&call.view, &pool.name, &project, name, call.target()) {
         Ok(volume) => Ok(Some(volume.clone())),
         Err(Error::NotFound(_)) => Ok(None),
         Err(error) => Err(error),

@@ -41,7 +41,9 @@ pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
     if !is_open(call, owner) {
         return Err(Error::restricted(RESTRICTED_CLUSTER_GROUPS.name(), "the project may not use this member"));
     }
-    let (view, project, key) = (&call.view, call.project()?, &RESTRICTED_CLUSTER_TARGET);
+    let view = &call.view;
+    let project = call.project()?;
+    let key = &RESTRICTED_CLUSTER_TARGET;
     // Without this exception, a tenant could not add a volume to an instance that the scheduler has placed.
     let has_instance = view.living_on(owner).any(|instance| instance.project == project);
     if !has_instance && view.projects.get(&project).is_some_and(|found| restriction::blocks(found, key)) {

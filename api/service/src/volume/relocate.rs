@@ -94,7 +94,8 @@ async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outc
         job: JobRecord::default(),
         ..moved
     };
-    let (url, project) = (url(&moved), moved.project.clone());
+    let url = url(&moved);
+    let project = moved.project.clone();
     let mut new = operation(&call, "Moving storage volume", &volume);
     new.resources = vec![("storage_volumes", url.clone())];
     call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;

@@ -76,7 +76,8 @@ pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outco
     let volume = find::custom(&call, &place)?;
     let command = |NewSnapshot { id, name, at, expires_at }| {
         let spec = VolumeSpec { description: body.description.clone(), config: volume.config.clone() };
-        let (volume, stage) = (volume.id, snapshot::Stage::Pending);
+        let volume = volume.id;
+        let stage = snapshot::Stage::Pending;
         let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
         Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
     };

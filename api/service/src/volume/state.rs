@@ -45,7 +45,8 @@ fn measured(call: &Call, place: &Place) -> Result<Option<Measured>, Error> {
     Ok(match place.kind()? {
         Kind::Custom => {
             let volume = find::custom(call, place)?;
-            let (size, files) = (volume.size(), volume.content == Content::Files);
+            let size = volume.size();
+            let files = volume.content == Content::Files;
             Some(Measured { id: volume.id, owner: Some(volume.owner), pool: volume.pool, size, files })
         }
         Kind::Root(kind) => {

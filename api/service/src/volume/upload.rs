@@ -35,7 +35,9 @@ pub async fn made<E>(
     receive(&call, &volume, announced, body, upload.as_mut()).await?;
     let (length, content) = upload.finish().await?;
     volume.config.insert(SIZE.to_string(), length.to_string());
-    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let id = volume.id;
+    let url = url(&volume);
+    let project = volume.project.clone();
     let new = operation(&call, "Creating storage volume", &volume);
     let create = create_command(volume);
     // Even if the client leaves now: the record must not stay without its content.
@@ -63,7 +65,8 @@ async fn receive<E>(
     mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     upload: &mut dyn VolumeUpload,
 ) -> Result<(), Error> {
-    let (mut length, mut checked) = (0u64, 0u64);
+    let mut length = 0u64;
+    let mut checked = 0u64;
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|_| Error::invalid("body", "ended early"))?;
         length += chunk.len() as u64;

@@ -135,7 +135,9 @@ mod tests {
 
     #[test]
     fn a_part_of_what_was_reported_is_nothing_new() {
-        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Running;
         let mut before = testing::instance("c1");
         before.placement = Placement::On { node: NodeId(1), epoch };
         assert!(!is_older("device a: no", &before));
@@ -184,7 +186,9 @@ mod tests {
 
     #[test]
     fn a_refusal_is_about_the_change_alone() {
-        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Running;
         let old = "device cd2: the machine gets this disk on sata at its next start; device eth1: no bridge br9";
         let mut before = testing::instance("v1");
         before.placement = Placement::On { node: NodeId(1), epoch };

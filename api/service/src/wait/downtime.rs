@@ -35,7 +35,8 @@ impl Cutover {
 
     /// Returns the operation's metadata for a guest that runs again `now`: the downtime and, after a restart, its parts.
     pub(super) fn metadata(&self, now: Instant) -> Option<Map<String, Value>> {
-        let (begun, committed) = (self.begun?, self.committed?);
+        let begun = self.begun?;
+        let committed = self.committed?;
         let mut spans = vec![("downtime_ms", now - begun)];
         if self.restarts {
             // A stage that was too short to be seen took no time.

@@ -82,7 +82,8 @@ fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bo
 
 /// Returns why no member can take over the instance, according to the leader.
 fn refusal(view: &StateView, instance: &Instance) -> Option<String> {
-    let (project, entity) = (Some(instance.project.clone()), format!("/1.0/instances/{}", instance.name));
+    let project = Some(instance.project.clone());
+    let entity = format!("/1.0/instances/{}", instance.name);
     let cause = Cause { kind: Kind::Failover, project, entity, node: None };
     let reported =
         view.warnings.values().find(|reported| reported.cause == cause && reported.status != Status::Resolved);

@@ -72,7 +72,7 @@ pub async fn moved(
         // A VM that stays paused has no downtime.
         Some(Ok(if instance.run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
     });
-    following(tasks, (handle, PROGRESS), id.into(), moved).await
+    following(tasks, handle, PROGRESS, id.into(), moved).await
 }
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
@@ -138,7 +138,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             (false, Phase::Stopped | Phase::Running | Phase::Frozen) => None,
         }
     });
-    following(tasks, (handle, PROGRESS), id.into(), rebuilt).await
+    following(tasks, handle, PROGRESS, id.into(), rebuilt).await
 }
 
 /// Waits until an instance is restored, and its guest in the `wanted` phase again, which `request` asked for.

@@ -17,7 +17,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// metadata key `key`.
 pub async fn following<T>(
     tasks: &TaskContext,
-    (handle, key): (&Handle, &str),
+    handle: &Handle,
+    key: &str,
     volume: VolumeId,
     end: impl Future<Output = T>,
 ) -> T {
@@ -73,7 +74,8 @@ fn text(what: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Optio
     });
     // The first round copies everything, so it gives no information about the changes.
     let Some(Rounds { count, last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
-    let (copied, last) = (copied.unwrap_or_else(|| what.to_owned()), last.as_secs_f64());
+    let copied = copied.unwrap_or_else(|| what.to_owned());
+    let last = last.as_secs_f64();
     Some(format!("{copied}; after {count} rounds, the last changes would take {last:.1} s"))
 }
 

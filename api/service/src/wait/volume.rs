@@ -41,7 +41,7 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
         }
     });
     let outcome = match handle {
-        Some(handle) => following(tasks, (handle, PROGRESS), id, made).await,
+        Some(handle) => following(tasks, handle, PROGRESS, id, made).await,
         None => made.await,
     };
     if let Err(error) = &outcome

@@ -74,7 +74,9 @@ async fn directories_are_listed_whole() {
 #[tokio::test]
 async fn refusals_keep_their_reason() {
     let (files, tree) = guest();
-    let (dir, file, none) = (Path::new("/dir"), Path::new("/file"), Path::new("/none"));
+    let dir = Path::new("/dir");
+    let file = Path::new("/file");
+    let none = Path::new("/none");
     files.mkdir(tree, dir, 0o755).await.unwrap();
     files.open(tree, file, to_write(0o600)).await.unwrap();
     assert!(matches!(files.stat(tree, none, true).await, Err(FileError::NotFound)));
@@ -90,7 +92,8 @@ async fn refusals_keep_their_reason() {
 #[tokio::test]
 async fn links_and_owners() {
     let (files, tree) = guest();
-    let (link, file) = (Path::new("/link"), Path::new("/file"));
+    let link = Path::new("/link");
+    let file = Path::new("/file");
     files.symlink(tree, Path::new("../else where"), link).await.unwrap();
     assert_eq!(files.readlink(tree, link).await.unwrap(), Path::new("../else where"));
     files.open(tree, file, to_write(0o600)).await.unwrap();
@@ -126,8 +129,8 @@ impl FileServers for ListingServer {
             while let Ok(length) = server.read_u32().await {
                 let mut packet = vec![0; length as usize];
                 server.read_exact(&mut packet).await.unwrap();
-                let (kind, id) =
-                    (packet[0], packet.get(1..5).map_or(0, |id| u32::from_be_bytes(id.try_into().unwrap())));
+                let kind = packet[0];
+                let id = packet.get(1..5).map_or(0, |id| u32::from_be_bytes(id.try_into().unwrap()));
                 let mut out = Packets::default();
                 match kind {
                     1 => out.version(),

@@ -21,7 +21,8 @@ fn vms_have_the_metrics_of_incus() {
         page(Names::Incus, &[sample], None, None)
     };
     let own = "name=\"v1\",project=\"default\",type=\"virtual-machine\"}";
-    let (seen, reported) = (page(seen), page(reported));
+    let seen = page(seen);
+    let reported = page(reported);
     for (page, line) in [
         (&seen, format!("incus_cpu_seconds_total{{cpu=\"0\",mode=\"steal\",{own} 0.5\n")),
         (&seen, format!("incus_memory_MemAvailable_bytes{{{own} 100\n")),

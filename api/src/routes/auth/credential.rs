@@ -9,7 +9,8 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let (any, nothing) = (Access::Projects, Need::Nothing);
+    let any = Access::Projects;
+    let nothing = Need::Nothing;
     vec![
         Route::post(
             "/1.0/auth/identities/local",

@@ -18,7 +18,8 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     const LOGINS: &str = "/1.0/auth/logins";
     const ONE: &str = "/1.0/auth/logins/{id}";
-    let (any, nothing) = (Access::Projects, Need::Nothing);
+    let any = Access::Projects;
+    let nothing = Need::Nothing;
     vec![
         Route::post(LOGINS, Access::Public, nothing, create, "Logs in with a link or a password, and sets a cookie.")
             .local()
@@ -84,7 +85,8 @@ async fn get(call: HttpCall, text: String) -> Reply {
 }
 
 async fn delete(mut call: HttpCall, text: String) -> Reply {
-    let (login, api) = (id(&call, &text)?, call.api.clone());
+    let login = id(&call, &text)?;
+    let api = call.api.clone();
     login::end(&mut call, &api.authenticator, login).await?;
     browser::with_cookie(reply::empty(), &Cookie { login, secret: String::new(), max_age: 0 })
 }

@@ -88,7 +88,8 @@ mod tests {
             all.extend((!is_whole).then(|| Err(io::Error::from(io::ErrorKind::ConnectionReset))));
             let mut body = Body::from_stream(stream::iter(all)).into_data_stream();
             let (pieces, file) = mpsc::channel(1);
-            let (mut text, arrived) = (String::new(), Arrived::default());
+            let mut text = String::new();
+            let arrived = Arrived::default();
             let mut file = StreamReader::new(whole(file));
             let (read, ()) = tokio::join!(file.read_to_string(&mut text), pass(&mut body, pieces, &arrived));
             assert_eq!((read.is_ok(), arrived.0.load(Ordering::Relaxed)), (is_whole, 3));

@@ -69,7 +69,9 @@ where
     let mut body = call.request.take()?.into_body().into_data_stream();
     let answer = async {
         let mut body = StreamReader::new((&mut body).map_err(io::Error::other));
-        let (mut files, mut rests, mut indexes) = (Vec::new(), Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut rests = Vec::new();
+        let mut indexes = 0;
         for &length in lengths {
             let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, length)).await;
             let (file, rest) = opened.map_err(|_| Error::Timeout)??;
@@ -103,7 +105,8 @@ async fn open(
     if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
         return Err(Error::invalid("body", "ended early"));
     }
-    let (head, backups) = (Bytes::from(bytes), call.ports.backups.clone());
+    let head = Bytes::from(bytes);
+    let backups = call.ports.backups.clone();
     let index = backups.open(Box::new(Cursor::new(head.clone()))).await?.index().clone();
     let (pieces, arriving) = mpsc::channel(1);
     let input = Box::new(Cursor::new(head).chain(StreamReader::new(whole(arriving)).take(rest)));

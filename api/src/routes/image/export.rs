@@ -120,7 +120,8 @@ async fn split(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
         basalt_model::instance::Kind::Container => "rootfs",
         basalt_model::instance::Kind::VirtualMachine => "rootfs.img",
     };
-    let (meta, root) = (open(metadata).await?, open(rootfs).await?);
+    let meta = open(metadata).await?;
+    let root = open(rootfs).await?;
     let first = part("metadata", &format!("meta-{fingerprint}{}", meta.ending), true);
     let second = part(root_part, &format!("{fingerprint}{}", root.ending), false);
     let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));

@@ -99,7 +99,8 @@ fn operation(call: &HttpCall, instance: &Instance) -> New {
 
 /// Starts a session with the text console.
 fn text(call: &HttpCall, instance: &Instance, size: (u16, u16), taken: CancellationToken) -> Operation {
-    let (api, id) = (call.api.clone(), instance.id);
+    let api = call.api.clone();
+    let id = instance.id;
     let lease = call.lease();
     call.start_operation(operation(call, instance), |handle| {
         let (data_secret, data) = handle.socket();

@@ -105,7 +105,8 @@ fn describe(handle: &Handle, request: &ExecRequest) {
 
 fn with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
     let new = operation(call, instance, Class::Websocket, body);
-    let (api, id) = (call.api.clone(), instance.id);
+    let api = call.api.clone();
+    let id = instance.id;
     let lease = call.lease();
     let names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
     let started = call.start_operation(new, |handle| {
@@ -137,7 +138,9 @@ fn with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: Exec
 
 fn without_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
     let new = operation(call, instance, Class::Task, body);
-    let (api, id, name) = (call.api.clone(), instance.id, instance.name.clone());
+    let api = call.api.clone();
+    let id = instance.id;
+    let name = instance.name.clone();
     let record = body.record_output;
     let started = call.start_operation(new, |handle| {
         describe(&handle, &request);

@@ -54,7 +54,8 @@ fn happened(call: &HttpCall, what: &str, name: &str) {
 }
 
 async fn read(call: &HttpCall, tree: Tree) -> Reply {
-    let (port, path) = (call.ports.files.clone(), path(call)?);
+    let port = call.ports.files.clone();
+    let path = path(call)?;
     if call.flag("details") {
         files::list(port, tree, path).await
     } else {

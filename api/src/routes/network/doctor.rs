@@ -39,7 +39,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
     }
     let others = call.view.members.values().filter(|m| m.id != me && m.announced.chassis.is_some());
-    let (asking, of) = (&call, &network);
+    let asking = &call;
+    let of = &network;
     let asked = others.map(|m| async move { (m.name.to_string(), of_member(asking, of, m.id).await) });
     hosts.extend(futures_util::future::join_all(asked).await);
     let findings = call.ports.diagnostics.diagnose(&network, &hosts).await;

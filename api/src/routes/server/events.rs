@@ -128,7 +128,9 @@ async fn listen(call: HttpCall) -> Reply {
     let events = call.tasks.events.subscribe(everywhere);
     let listening = if everywhere { Some(call.api.relay.listen().await) } else { None };
     let missed = if call.flag(MISSED) { call.tasks.operations.endings() } else { Vec::new() };
-    let (api, lease, who) = (call.api.clone(), call.lease(), call.who.clone());
+    let api = call.api.clone();
+    let lease = call.lease();
+    let who = call.who.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
         let mut listener = Listener { socket, reported: (!everywhere).then(Version::default), lease, who };
         for event in missed.iter().filter(|event| interest.covers(&api.latest(), event)) {

@@ -36,7 +36,7 @@ impl Recordings {
     }
 
     /// Stores the output of a program if recording is requested, and returns the names of both streams.
-    fn record(&self, id: InstanceId, record: Option<String>, (out, err): (Bytes, Bytes)) -> Option<[String; 2]> {
+    fn record(&self, id: InstanceId, record: Option<String>, out: Bytes, err: Bytes) -> Option<[String; 2]> {
         let name = record?;
         let names = [format!("exec_{name}.stdout"), format!("exec_{name}.stderr")];
         self.keep(id, names[0].clone(), out);
@@ -90,7 +90,7 @@ pub(crate) async fn run_recorded(
         }
     };
     let (code, out, err) = tokio::try_join!(exit, read(stdout), read(stderr))?;
-    Ok((code, recordings.record(id, record, (out, err))))
+    Ok((code, recordings.record(id, record, out, err)))
 }
 
 async fn read_bounded(mut output: Output) -> Bytes {

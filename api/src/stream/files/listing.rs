@@ -56,7 +56,8 @@ async fn read<T>(
     keep: fn(String, FileEntry) -> T,
 ) -> Result<Vec<T>, FileError> {
     let mut dir = files.open_dir(tree, path).await?;
-    let (mut kept, mut bytes) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut bytes = 0;
     loop {
         let entries = dir.next(1024).await?;
         if entries.is_empty() {

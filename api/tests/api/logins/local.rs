@@ -76,9 +76,11 @@ async fn a_user_chooses_changes_and_loses_a_password() {
 async fn a_code_is_accepted_once_in_the_whole_cluster() {
     let world = World::of(2).await;
     group(&world, "viewer").await;
-    let (here, there) = (Caller::stranger(&world, 0).await, Caller::stranger(&world, 1).await);
+    let here = Caller::stranger(&world, 0).await;
+    let there = Caller::stranger(&world, 1).await;
     let browser = here.log_in(invite(&world, "alice", "viewer").await).await;
-    let (totp, alice) = ("/1.0/auth/account/totp", json!({"name": "alice", "password": PASSWORD}));
+    let totp = "/1.0/auth/account/totp";
+    let alice = json!({"name": "alice", "password": PASSWORD});
     let secret = browser.post(totp, alice.clone()).await.ok()["totp"]["secret"].as_str().unwrap().to_owned();
     let enrol = with(&alice, "totp_secret", &secret);
     assert!(browser.post(totp, with(&enrol, "code", "x")).await.error(400).starts_with("code: "));

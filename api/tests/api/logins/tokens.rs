@@ -29,7 +29,8 @@ async fn a_token_has_at_most_the_present_rights_of_its_maker() {
         assert!(alice.post(TOKENS, json!({"name": "ci", field: value})).await.error(400).starts_with(field));
     }
     let made = alice.post(TOKENS, json!({"name": "ci"})).await.ok();
-    let (token, text) = (bearer(&stranger, &made), made["token"].as_str().unwrap());
+    let token = bearer(&stranger, &made);
+    let text = made["token"].as_str().unwrap();
     token.post("/1.0/profiles", json!({"name": "p1"})).await.ok();
     let secret = text.rsplit('.').next().unwrap();
     assert!(!serde_json::to_string(&world.state().access).unwrap().contains(secret));
@@ -64,7 +65,8 @@ async fn subnets_and_the_expiry_bind_a_token_and_what_it_makes() {
     let child = near.post(TOKENS, json!({"name": "child"})).await.ok();
     bearer(&stranger, &child).get(ME).await.ok();
     let text = child["token"].as_str().unwrap();
-    let (id, elsewhere) = (basalt_auth::token::subject(text).unwrap(), "192.0.2.1:1".parse().unwrap());
+    let id = basalt_auth::token::subject(text).unwrap();
+    let elsewhere = "192.0.2.1:1".parse().unwrap();
     let refused = basalt_auth::token::identify(&world.nodes[0].api, &id, text, elsewhere).await;
     assert!(refused.unwrap_err().to_string().contains("192.0.2.1"));
     eventually("the token expires", async || brief.get(ME).await.code == 401).await;

@@ -155,7 +155,8 @@ async fn a_role_in_one_project_changes_nothing_in_another() {
 async fn viewers_get_no_secret() {
     let world = World::of(1).await;
     secrets(&world).await;
-    let (admin, address) = (world.client(), listen(&world, 0).await);
+    let admin = world.client();
+    let address = listen(&world, 0).await;
     let keys = ["environment.PASSWORD", "cloud-init.user-data", "user.vendor-data", "user.meta-data"];
     let config = json!({"config": keys.iter().map(|key| ((*key).to_owned(), json!("hunter2"))).collect::<serde_json::Map<_, _>>()});
     admin.patch("/1.0/profiles/default?project=hidden", config.clone()).await.ok();

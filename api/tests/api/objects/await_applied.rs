@@ -28,7 +28,9 @@ impl World {
     async fn refuse(&self, name: &str, why: &str) {
         let view = self.state();
         let instance = view.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
-        let (generation, reason, at) = (instance.generation, Some(why.to_owned()), basalt_port::clock::now());
+        let generation = instance.generation;
+        let reason = Some(why.to_owned());
+        let at = basalt_port::clock::now();
         let report = Report { generation, reason, at, ..instance.report.clone().unwrap() };
         self.propose(Command::Instance(InstanceCommand::Report { id: instance.id, report })).await;
     }

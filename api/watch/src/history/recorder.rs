@@ -58,7 +58,8 @@ impl Recorder {
 
     /// Does all work for the time `now`, in seconds since 1970.
     pub async fn pass(&mut self, now: u64) {
-        let (view, me) = (self.service.latest(), self.service.tasks.cluster.standing().me);
+        let view = self.service.latest();
+        let me = self.service.tasks.cluster.standing().me;
         let Some(member) = view.members.get(&me) else { return };
         let samples = self.samples(me, member.announced.memory);
         report(blocking(&self.store, move |store| store.record(now, samples)).await);
@@ -98,7 +99,8 @@ impl Recorder {
         self.fetched.retain(|id, _| view.instances.contains_key(id));
         let mut asked = BTreeMap::<NodeId, usize>::new();
         let missing = |instance: &Instance| {
-            let (from, (_, epoch)) = (instance.pending.placed.as_ref()?.from?, instance.placement.owner()?);
+            let from = instance.pending.placed.as_ref()?.from?;
+            let (_, epoch) = instance.placement.owner()?;
             if !view.online(from) || self.fetched.get(&instance.id) == Some(&epoch) {
                 return None;
             }

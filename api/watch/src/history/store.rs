@@ -154,7 +154,8 @@ impl Store {
 
     /// Fills the gaps of an instance with what [`Store::export`] has returned on another member. Can be repeated.
     pub(super) fn import(&self, id: InstanceId, bytes: &[u8], now: u64) -> io::Result<()> {
-        let (object, mut samples) = (Object::Instance(id), Recent::default().ring);
+        let object = Object::Instance(id);
+        let mut samples = Recent::default().ring;
         let Some((theirs, rest)) = Archive::decode(bytes) else { return Ok(()) };
         if samples.decode(rest).is_some() {
             self.lock().entry(object.clone()).or_default().ring.fill(&samples, now);

@@ -8,7 +8,8 @@ pub(super) fn keys<'a, K: Ord + Clone, V: Clone>(
     new: &'a Table<K, V>,
     same: impl Fn(&V, &V) -> bool,
 ) -> Vec<&'a K> {
-    let (mut old, mut changed) = (old.iter().peekable(), Vec::new());
+    let mut old = old.iter().peekable();
+    let mut changed = Vec::new();
     for (key, value) in new.iter() {
         while let Some((removed, _)) = old.next_if(|(earlier, _)| *earlier < key) {
             changed.push(removed);

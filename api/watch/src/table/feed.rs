@@ -47,7 +47,8 @@ struct Samples {
 }
 
 async fn gather(service: &Service) -> Samples {
-    let (telemetry, begun) = (&service.ports.telemetry, Instant::now());
+    let telemetry = &service.ports.telemetry;
+    let begun = Instant::now();
     let (live, copies) = tokio::join!(telemetry.live(), telemetry.standby_copies());
     Samples { live, copies, took: begun.elapsed() }
 }
@@ -63,7 +64,8 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
     let mut contact = tokio::time::interval(CONTACT);
     contact.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let (version, has_news) = (feed.view.version, feed.has_news);
+        let version = feed.view.version;
+        let has_news = feed.has_news;
         let changed = async {
             sleep_until(earliest).await;
             if !has_news {
@@ -214,7 +216,8 @@ mod tests {
         let all: Vec<_> = (0..50).map(|number| testing::instance(&format!("c{number}"))).collect();
         all.iter().for_each(|instance| state.instances.insert(instance.id, instance.clone()));
         let view = |state: &ClusterState| StateView::new(Version(1), Arc::new(state.clone()));
-        let (old, [a, b, c]) = (view(&state), [0, 1, 2].map(|at: usize| all[at].id));
+        let old = view(&state);
+        let [a, b, c] = [0, 1, 2].map(|at: usize| all[at].id);
         state.instances.remove(&a);
         state.standbys.insert(b, [NodeId(1)].into());
         state.series.insert((c.into(), testing::backup_target("nas").name), Series::new(c.into()));

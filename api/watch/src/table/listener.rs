@@ -75,7 +75,8 @@ impl Listener {
     /// Returns what the caller does not know of `frame`.
     fn message(&self, frame: &Frame) -> Message {
         let known = self.known.clone().unwrap_or_default();
-        let (mut rows, mut removed) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut removed = Vec::new();
         for id in difference::keys(&known.rows, &frame.rows, Arc::ptr_eq) {
             match (self.visible(frame, id), self.visible(&known, id)) {
                 (Some(row), _) => rows.push(self.shown(row.clone())),

@@ -104,8 +104,10 @@ mod tests {
     #[tokio::test]
     async fn both_directions_end_by_themselves() {
         let (mut near, mut far) = pair();
-        let (question, answer) = (vec![1; 200_000], vec![2; 100]);
-        let (mut heard, mut reported) = (Vec::new(), Vec::new());
+        let question = vec![1; 200_000];
+        let answer = vec![2; 100];
+        let mut heard = Vec::new();
+        let mut reported = Vec::new();
         let (sent, received) = tokio::join!(
             connect(&mut near, (&question[..], &mut reported), true, &|_| ()),
             connect(&mut far, (&answer[..], &mut heard), false, &|_| ()),

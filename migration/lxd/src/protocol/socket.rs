@@ -133,7 +133,8 @@ pub(crate) fn pair() -> (Socket, Socket) {
             .fuse(),
         ),
     };
-    let ((near, far_in), (far, near_in)) = (tokio::sync::mpsc::channel(8), tokio::sync::mpsc::channel(8));
+    let (near, far_in) = tokio::sync::mpsc::channel(8);
+    let (far, near_in) = tokio::sync::mpsc::channel(8);
     (half(near, near_in), half(far, far_in))
 }
 

@@ -34,7 +34,8 @@ const MOST: usize = 1000;
 pub(super) async fn receive(
     rsync: &Rsync,
     socket: &mut Socket,
-    (attached, payload_kind): (&Attached, PayloadKind),
+    attached: &Attached,
+    payload_kind: PayloadKind,
     features: Features,
     count: &(dyn Fn(u64) + Sync),
 ) -> Result<(), StepError> {
@@ -91,12 +92,12 @@ fn clear(volume: &Tree) -> io::Result<()> {
 /// these are copied as plain files.
 fn keep(volume: &Tree) -> io::Result<()> {
     let beside = volume.subtree(BESIDE)?;
-    copy((&beside, Path::new(METADATA)), volume)?;
+    copy(&beside, Path::new(METADATA), volume)?;
     volume.remove_all(TEMPLATES)?;
     if beside.stat(TEMPLATES).is_ok_and(|found| found.kind == NodeKind::Dir) {
         volume.mkdir(TEMPLATES, 0o755)?;
         for entry in beside.read_dir(TEMPLATES)?.into_iter().take(MOST) {
-            copy((&beside, &Path::new(TEMPLATES).join(entry.name)), volume)?;
+            copy(&beside, &Path::new(TEMPLATES).join(entry.name), volume)?;
         }
     }
     clear(volume)
@@ -127,7 +128,7 @@ fn make_directory(volume: &Tree, path: &Path) -> io::Result<()> {
     if volume.exists(path)? { Ok(()) } else { volume.mkdir(path, 0o755) }
 }
 
-fn copy((from, path): (&Tree, &Path), to: &Tree) -> io::Result<()> {
+fn copy(from: &Tree, path: &Path, to: &Tree) -> io::Result<()> {
     copy_as(from, path, to, path)
 }
 

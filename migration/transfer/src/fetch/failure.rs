@@ -42,7 +42,8 @@ mod tests {
     fn errors_are_distinguished() {
         let text = || "it".to_owned();
         let source = || std::io::Error::other("why").into();
-        let (found, wanted) = (Epoch(2), Epoch(1));
+        let found = Epoch(2);
+        let wanted = Epoch(1);
         // Whether the pool has failed, whether it is busy, and whether files may help.
         for (error, expect) in [
             (Store::NotFound { what: text() }, (true, false, false)),

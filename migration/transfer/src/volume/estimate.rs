@@ -33,7 +33,8 @@ impl StandbyCopy {
     ) -> Option<Self> {
         let ages = pools.copies.ages(view, me, now);
         let age = *view.volume(id)?.users().iter().find_map(|user| ages.get(&user.id))?;
-        let (store, copy) = (pools.get(pool).ok()?, VolumeId::standby(id, me));
+        let store = pools.get(pool).ok()?;
+        let copy = VolumeId::standby(id, me);
         store.volumes.find(copy).await.ok()?.filter(|found| found.complete)?;
         Some(StandbyCopy { snapshots: store.snapshots.list(copy).await.ok()?, age })
     }
@@ -68,8 +69,8 @@ impl VolumeSender {
         let view = self.cluster.view();
         let volume = view.volume(id).ok_or("the volume no longer exists")?;
         let own = volume.pool().ok_or("the volume has no storage pool")?;
-        let (store, is_alike) =
-            (self.pools.get(&own.name)?, view.pools.get(pool).is_some_and(|to| to.kind == own.kind));
+        let store = self.pools.get(&own.name)?;
+        let is_alike = view.pools.get(pool).is_some_and(|to| to.kind == own.kind);
         // A move that begins with a standby copy compares trees.
         let is_native = is_alike && store.native.is_some() && copied_at.is_none();
         let taken = store.snapshots.list(id).await?;

@@ -157,9 +157,12 @@ impl VolumeSender {
 
     /// Returns the id for the snapshot of a round, which is removed when the move has ended. The caller has locked the volume.
     fn until_moved(&self, store: &Store, volume: VolumeId) -> SnapshotId {
-        let (snapshot, shutdown) = (SnapshotId(uuid::Uuid::new_v4()), self.supervisor.shutdown().clone());
-        let (cluster, pools, scratch, store) =
-            (self.cluster.clone(), self.pools.clone(), self.scratch(), store.clone());
+        let snapshot = SnapshotId(uuid::Uuid::new_v4());
+        let shutdown = self.supervisor.shutdown().clone();
+        let cluster = self.cluster.clone();
+        let pools = self.pools.clone();
+        let scratch = self.scratch();
+        let store = store.clone();
         self.supervisor.spawn("snapshot of a round", OnExit::Log, async move {
             let moved = async {
                 loop {

@@ -101,7 +101,8 @@ impl Exporter {
 
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
     fn named(&self, why: &StepError) -> String {
-        let (view, me) = (self.sender.cluster.view(), self.sender.cluster.standing().me);
+        let view = self.sender.cluster.view();
+        let me = self.sender.cluster.standing().me;
         let name = view.members.get(&me).map_or_else(|| me.to_string(), |member| member.name.to_string());
         format!("member {name}: {why}")
     }
@@ -114,7 +115,8 @@ impl Exporter {
 
     async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
-        let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
+        let pools = &self.sender.pools;
+        let me = self.sender.cluster.standing().me;
         let acquired = self.slots.wait(request.to, !request.describes && request.have.is_empty()).await;
         // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
         let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
@@ -259,8 +261,10 @@ async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Resul
 /// Locks the volumes of a round, notes the states that the caller is about to take, and removes those that the keeper does
 /// not have. Returns the pool of each state, and the locks.
 pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
-    let (pools, notes) = (&ctx.pools, states(&ctx.pools, request.keeper));
-    let (mut stores, mut held) = (Vec::new(), Vec::new());
+    let pools = &ctx.pools;
+    let notes = states(&ctx.pools, request.keeper);
+    let mut stores = Vec::new();
+    let mut held = Vec::new();
     for RoundState { volume, state, have } in &request.states {
         held.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
         held.push(pools.lock(*volume).read().await);
@@ -279,7 +283,8 @@ pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store
 
 /// Removes the states that were kept for copies which are not made any more.
 pub async fn sweep(ctx: &Context) {
-    let (view, pools) = (ctx.cluster.view(), &ctx.pools);
+    let view = ctx.cluster.view();
+    let pools = &ctx.pools;
     let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
     let is_all = open.len() == view.pools.len();
     let keepers = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
@@ -335,7 +340,8 @@ mod tests {
 
     #[test]
     fn a_member_that_is_away_for_long_is_not_waited_for() {
-        let (mut state, since) = (ClusterState::default(), Timestamp(7));
+        let mut state = ClusterState::default();
+        let since = Timestamp(7);
         let waits = |state: &ClusterState, secs| may_return(state, NodeId(2), since.plus_secs(secs));
         assert!(!waits(&state, 0), "it was removed");
         for (health, after_a_day) in [(Health::Online, true), (Health::Offline { since }, false)] {
@@ -359,7 +365,8 @@ mod tests {
     async fn states_stay_as_long_as_a_copy_has_them() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
-        let (states, volume) = (Scratch::new(dir.path().join("states")), VolumeId(Uuid::from_u128(9)));
+        let states = Scratch::new(dir.path().join("states"));
+        let volume = VolumeId(Uuid::from_u128(9));
         store.volumes.ensure(&NewVolume::custom(volume, Epoch(1), Content::Files, None), Origin::Empty).await.unwrap();
         let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(|id| SnapshotId(Uuid::from_u128(id)));
         for (has, replaces, describes, next, kept) in [

@@ -26,7 +26,8 @@ pub(crate) fn edit(root: &Path, random: &mut StdRng) {
     const NAMES: [&str; 8] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y"];
     for _ in 0..8 {
         let mut path = || root.join(NAMES[random.random_range(0..NAMES.len())]);
-        let (one, other) = (path(), path());
+        let one = path();
+        let other = path();
         // Many of them are impossible, and change nothing.
         let _ = match random.random_range(0..9) {
             0..3 => {
@@ -56,7 +57,8 @@ fn fill(data: &mut [u8], random: &mut StdRng) {
 
 /// What is in a state of a volume.
 pub(crate) fn contents(view: &TreeView) -> Contents {
-    let (root, mut contents) = (view.root(), Contents::new());
+    let root = view.root();
+    let mut contents = Contents::new();
     let mut add = |path: &Path, node: &basalt_storage::confined::Node, visit: Visit| -> std::io::Result<()> {
         let found = node.attributes();
         if visit == Visit::Leave {
@@ -69,7 +71,9 @@ pub(crate) fn contents(view: &TreeView) -> Contents {
             NodeKind::Dir | NodeKind::Fifo | NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => {}
         }
         let links = if found.kind == NodeKind::Dir { 0 } else { found.links };
-        let (kind, hash, time) = (found.kind, hasher.finish(), found.modified);
+        let kind = found.kind;
+        let hash = hasher.finish();
+        let time = found.modified;
         contents.insert(path.to_owned(), format!("{kind:?} {:o} {links} {time:?} {hash:x}", found.mode));
         Ok(())
     };

@@ -109,7 +109,8 @@ impl NativeBuild for NumberedBuild {
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let (mut base, mut state) = ([0; 16], [0; 16]);
+        let mut base = [0; 16];
+        let mut state = [0; 16];
         for number in [&mut base, &mut state] {
             input.read_exact(number).await.map_err(failed)?;
         }

@@ -63,7 +63,8 @@ fn punch(file: &File, at: u64, length: u64) {
 
 pub(super) fn contents(path: &Path) -> Contents {
     let file = File::open(path).unwrap();
-    let (found, mut data) = (file.metadata().unwrap(), vec![0; END as usize]);
+    let found = file.metadata().unwrap();
+    let mut data = vec![0; END as usize];
     assert!(found.blocks() > 1, "the space of {} is not reported yet", path.display());
     let sums = [0, found.len() - END].map(|at| {
         file.read_exact_at(&mut data, at).unwrap();

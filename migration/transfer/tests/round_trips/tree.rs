@@ -39,7 +39,8 @@ fn walk(root: &Path, mut visit: impl FnMut(&Path, &Node)) {
 }
 
 pub(super) fn contents(root: &Path) -> Contents {
-    let (mut contents, mut names) = (Contents::new(), HashMap::new());
+    let mut contents = Contents::new();
+    let mut names = HashMap::new();
     walk(root, |path, node| {
         let found = node.attributes();
         let (data, allocated) = match found.kind {
@@ -53,7 +54,8 @@ pub(super) fn contents(root: &Path) -> Contents {
             other => (format!("{other:?}"), 0),
         };
         let xattrs = node.xattrs().unwrap().into_iter().map(|name| (name.clone(), node.xattr(name).unwrap()));
-        let (xattrs, first) = (BTreeMap::from_iter(xattrs), names.entry(found.identity).or_insert(path.to_owned()));
+        let xattrs = BTreeMap::from_iter(xattrs);
+        let first = names.entry(found.identity).or_insert(path.to_owned());
         let rest = (found.uid, found.gid, found.modified, first, xattrs);
         contents.insert(path.to_owned(), (format!("{data}, {:o}, {rest:?}", found.mode), allocated));
     });
@@ -72,7 +74,8 @@ pub(super) fn difference(original: &Contents, copy: &Contents, slack: u64) -> Op
 
 /// Makes the deepest tree that is supported, whose paths exceed `PATH_MAX`, and adds a file with two names at its end.
 pub(super) fn deepen(root: &Path, state: usize) {
-    let (mut tree, name) = (Tree::open(root).unwrap(), "d".repeat(8));
+    let mut tree = Tree::open(root).unwrap();
+    let name = "d".repeat(8);
     for _ in 0..512 {
         if state == 0 {
             tree.mkdir(&name, 0o755).unwrap();
@@ -140,7 +143,8 @@ fn write(file: &File, random: &mut StdRng) -> io::Result<()> {
 fn change(path: &Path, other: &Path, random: &mut StdRng) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     let before = file.metadata()?;
-    let (mut at, length) = (random.random_range(0..=before.len() / PAGE) * PAGE, random.random_range(1..64) * PAGE);
+    let mut at = random.random_range(0..=before.len() / PAGE) * PAGE;
+    let length = random.random_range(1..64) * PAGE;
     match random.random_range(0..7) {
         0..2 => write(&file, random)?,
         2 => file.set_len(random.random_range(0..2 << 20))?,

@@ -46,7 +46,7 @@ pub(super) async fn perform(
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
             take(agent, Volume::custom(view, volume), snapshot).await?;
-            let size = snapshot_size(ctx, view, (volume.id, snapshot)).await;
+            let size = snapshot_size(ctx, view, volume.id, snapshot).await;
             Some(Report::Taken { snapshot, size })
         }
         HostStep::Volume(VolumeStep::RemoveSnapshot(snapshot)) => {
@@ -132,7 +132,7 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     let fresh = state(ctx).await?;
     // No move leaves a copy with the current epoch: someone may have installed the owner's disk here.
     let is_present = fresh.volumes.get(&id).is_some_and(|volume| volume.epoch == found.epoch);
-    if is_present || belongs(&fresh, ctx.me, (id, pool)) || !fresh.may_remove(id, found.epoch) {
+    if is_present || belongs(&fresh, ctx.me, id, pool) || !fresh.may_remove(id, found.epoch) {
         return Ok(());
     }
     preserve::volume(&agent.migration, &fresh, (&store, pool), &found).await?;

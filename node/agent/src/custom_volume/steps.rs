@@ -41,7 +41,8 @@ pub(super) fn plan(wanted: &CustomVolume, snapshots: &[SnapshotRequest], actual:
         (Stage::Failed { .. }, None) => return Vec::new(),
         (Stage::Pending | Stage::Ready, _) => {}
     }
-    let (job, is_created) = (wanted.job.current(), wanted.is_ready());
+    let job = wanted.job.current();
+    let is_created = wanted.is_ready();
     let desired =
         Desired { epoch: wanted.epoch, kept: None, is_created, replaces: false, job: job.as_ref(), snapshots };
     match plan::plan(&desired, actual.volume) {

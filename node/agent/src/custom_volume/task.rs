@@ -42,7 +42,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     defer_removals(ctx, &view, id, &mut snapshots);
     let found = match find(ctx, volume).await {
         Ok(found) => found,
-        Err(why) => return without_pool(ctx, (&view, volume), &snapshots, why, patient).await,
+        Err(why) => return without_pool(ctx, &view, volume, &snapshots, why, patient).await,
     };
     let actual = Actual { volume: found, has_size: agent.volumes.sizes.has(volume) };
     let steps = steps::plan(volume, &snapshots, actual);
@@ -96,7 +96,8 @@ async fn find(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume
 /// deleted waits only for an open pool.
 async fn without_pool(
     ctx: &Context,
-    (view, volume): (&StateView, &CustomVolume),
+    view: &StateView,
+    volume: &CustomVolume,
     snapshots: &[SnapshotRequest],
     why: StepError,
     patient: bool,

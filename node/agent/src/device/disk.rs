@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn a_link_does_not_lead_out_of_the_directories() {
         let directory = tempfile::tempdir().unwrap();
-        let (open, shut) = (directory.path().join("open"), directory.path().join("shut"));
+        let open = directory.path().join("open");
+        let shut = directory.path().join("shut");
         for made in [&open.join("data"), &shut] {
             std::fs::create_dir_all(made).unwrap();
         }

@@ -54,7 +54,8 @@ mod tests {
     use super::*;
 
     fn file(source: &str, kind: FileKind, required: bool) -> device::DeviceFile {
-        let (source, path) = (source.to_owned(), "/dev/x".to_owned());
+        let source = source.to_owned();
+        let path = "/dev/x".to_owned();
         device::DeviceFile { kind, source, path, number: None, uid: 0, gid: 0, mode: 0o660, required }
     }
 

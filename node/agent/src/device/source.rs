@@ -17,7 +17,8 @@ use crate::Context;
 pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
     for disk in &guest.disks {
         if let Err(error) = fs::metadata(&disk.source) {
-            let (device, source) = (&disk.device, disk.source.display());
+            let device = &disk.device;
+            let source = disk.source.display();
             return Err(StepError::Host(format!("device {device}: source: {source}: {error}")));
         }
     }

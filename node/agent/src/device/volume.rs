@@ -40,7 +40,7 @@ pub(super) async fn build(
     (device, wanted): (&str, &VolumeDisk),
     runs: bool,
 ) -> Result<Option<(Disk, Option<Files>)>, StepError> {
-    let error = match attach(ctx, view, instance, (device, wanted)).await {
+    let error = match attach(ctx, view, instance, device, wanted).await {
         Ok(found) => return Ok(Some(found)),
         Err(error) => error,
     };
@@ -66,7 +66,8 @@ async fn attach(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    (device, wanted): (&str, &VolumeDisk),
+    device: &str,
+    wanted: &VolumeDisk,
 ) -> Result<(Disk, Option<Files>), StepError> {
     let name = &wanted.volume;
     let here = view.volume_for(ctx.me, &instance.project, wanted).filter(|volume| volume.is_ready());

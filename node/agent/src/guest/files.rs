@@ -270,13 +270,15 @@ impl OpenFile for Opened {
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        let (file, root) = (Arc::clone(&self.file), Arc::clone(&self.root));
+        let file = Arc::clone(&self.file);
+        let root = Arc::clone(&self.root);
         let stat = move || Ok(attributes(Node::of_file(&file)?.attributes(), &root.owners()));
         blocking("look at a guest's file", stat).await
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        let (file, root) = (Arc::clone(&self.file), Arc::clone(&self.root));
+        let file = Arc::clone(&self.file);
+        let root = Arc::clone(&self.root);
         let change = move || {
             let (uid, gid) = root.owners().root()?;
             identity::act_as(uid, gid, || root.set(&Node::of_file(&file)?, set))
@@ -310,7 +312,8 @@ struct Listed {
 #[async_trait]
 impl OpenDir for Listed {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
-        let (listing, owners) = (Arc::clone(&self.listing), Arc::clone(&self.owners));
+        let listing = Arc::clone(&self.listing);
+        let owners = Arc::clone(&self.owners);
         let list = move || {
             let found = listing.lock().unwrap_or_else(PoisonError::into_inner).next(count)?;
             let entry =
@@ -336,7 +339,8 @@ impl Files for NodeFiles {
 
     async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
         let path = path.to_owned();
-        let (root, pool) = (self.root(tree).await?, self.pool(tree));
+        let root = self.root(tree).await?;
+        let pool = self.pool(tree);
         let open = move || {
             let (uid, gid) = root.owners().root()?;
             let file = identity::act_as(uid, gid, || root.open(&path, how))?;
@@ -374,24 +378,29 @@ impl Files for NodeFiles {
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
-        let (from, to) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let to = to.to_owned();
         let rename = move |root: &Root| {
-            let ((old, name), (new, renamed)) = (root.place(&from)?, root.place(&to)?);
+            let (old, name) = root.place(&from)?;
+            let (new, renamed) = root.place(&to)?;
             old.rename(&name, &new, &renamed, replace)
         };
         self.act(tree, rename).await.map(|_| ())
     }
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
-        let (target, path) = (target.to_owned(), path.to_owned());
+        let target = target.to_owned();
+        let path = path.to_owned();
         let link = move |root: &Root| root.place(&path).and_then(|(directory, name)| directory.symlink(&name, &target));
         self.act(tree, link).await.map(|_| ())
     }
 
     async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        let (existing, path) = (existing.to_owned(), path.to_owned());
+        let existing = existing.to_owned();
+        let path = path.to_owned();
         let link = move |root: &Root| {
-            let ((old, name), (new, linked)) = (root.place(&existing)?, root.place(&path)?);
+            let (old, name) = root.place(&existing)?;
+            let (new, linked) = root.place(&path)?;
             root.owned(&old.entry(&name)?)?;
             old.hard_link(&name, &new, &linked)
         };

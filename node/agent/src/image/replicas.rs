@@ -57,7 +57,8 @@ async fn changed(cluster: &dyn Cluster, old: &StateView) {
         let members: Vec<_> = view.members.keys().filter(|node| view.online(**node)).copied().collect();
         (images, members, view.image_replicas())
     };
-    let (before, mut version) = (digest(old), old.version);
+    let before = digest(old);
+    let mut version = old.version;
     loop {
         let now = cluster.settings_changed_since(version).await;
         if digest(&now) != before {

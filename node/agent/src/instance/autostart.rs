@@ -75,7 +75,9 @@ struct QueuedStart {
 
 /// Finds the instances that must start because the host has booted, and puts them on hold. Pass the result to [`run`].
 pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
-    let (mut queue, mut due, mut down) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let mut queue = Vec::new();
+    let mut due = BTreeMap::new();
+    let mut down = Vec::new();
     for instance in view.assigned_to(agent.ctx.me) {
         let Some(wanted) = desired::desired(view, instance, agent.ctx.me, true) else { continue };
         if wanted.autostart == Some(true) {
@@ -169,7 +171,9 @@ pub(crate) async fn try_request(
     if wanted.autostart != Some(true) && wanted.autostart != autostart {
         return Ok(false);
     }
-    let (intent, stop, at) = (Intent::Running, StopMode::default(), ctx.clock.now());
+    let intent = Intent::Running;
+    let stop = StopMode::default();
+    let at = ctx.clock.now();
     let command = InstanceCommand::SetRun { id, intent, restart: false, stop, at };
     ctx.cluster.propose(Command::Instance(command)).await?;
     Ok(true)

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_guest_that_had_to_end_with_the_lease_goes_on() {
-        let (state, mut ended) = (ClusterState::default(), instance());
+        let state = ClusterState::default();
+        let mut ended = instance();
         ended.spec.config.clear();
         let starts = |instance: &Instance| desired(&state, instance, NodeId(1), true).unwrap().autorestart;
         assert!(!starts(&ended));
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn a_guest_goes_on_until_it_is_stopped_for_its_move() {
         let mut state = ClusterState::default();
-        let (from, duty) = (NodeId(1), Duty::Evacuated);
+        let from = NodeId(1);
+        let duty = Duty::Evacuated;
         state.members.insert(from, Member { duty, ..testing::member(from, "node1") });
         let mut leaving = instance();
         leaving.spec.ephemeral = true;
@@ -141,7 +143,9 @@ mod tests {
         leaving.run.intent = Intent::Running;
         assert_eq!(shown(&leaving), (Some(true), true, false));
         let plan = MovePlan { target, project, name, spec };
-        let (epoch, target_epoch, live) = (Epoch(1), Epoch(2), Some(Live::begun(None, false)));
+        let epoch = Epoch(1);
+        let target_epoch = Epoch(2);
+        let live = Some(Live::begun(None, false));
         leaving.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
         assert_eq!(shown(&leaving), (Some(true), true, true));
     }
@@ -167,7 +171,8 @@ mod tests {
         let name = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(name, volume.id);
         let disk = map(&[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")]);
-        let (mut profile, mut user) = (testing::profile("shared"), instance());
+        let mut profile = testing::profile("shared");
+        let mut user = instance();
         user.spec.profiles = vec![profile.name.clone()];
         let mut seen = BTreeSet::new();
         for has_volume in [false, true, false, true] {

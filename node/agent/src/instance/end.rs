@@ -33,9 +33,11 @@ pub(super) fn deletion(instance: &Instance, steps: &[Step]) -> Option<End> {
 
 /// Returns the end of a guest, if that is what `steps` react to. One that has ended with its host does not count.
 pub(super) fn of(
-    (view, me): (&ClusterState, NodeId),
+    view: &ClusterState,
+    me: NodeId,
     instance: &Instance,
-    (wanted, actual): (&Desired, &Actual),
+    wanted: &Desired,
+    actual: &Actual,
     steps: &[Step],
 ) -> Option<End> {
     let guest = actual.guest.as_ref().filter(|guest| guest.same_boot && settled(wanted) && ran(wanted))?;

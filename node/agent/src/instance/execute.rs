@@ -55,7 +55,8 @@ enum Consequence {
 /// With `patient`, a temporary failure settles nothing yet.
 pub(crate) async fn all(
     agent: &Arc<Agent>,
-    (wanted, actual): (&Desired, &Actual),
+    wanted: &Desired,
+    actual: &Actual,
     steps: &[Step],
     patient: bool,
 ) -> Result<(), Stopped> {
@@ -79,7 +80,7 @@ pub(crate) async fn all(
                 return Err(match patient && error.passes() {
                     _ if error == StepError::Overtaken => Stopped::Overtaken,
                     true => Stopped::Later(error),
-                    false => settle_failure(ctx, (wanted, instance), *step, error).await,
+                    false => settle_failure(ctx, wanted, instance, *step, error).await,
                 });
             }
         }
@@ -90,7 +91,8 @@ pub(crate) async fn all(
 /// Reports to the cluster that a step failed, if that settles anything.
 async fn settle_failure(
     ctx: &Context,
-    (wanted, instance): (&Desired, &Instance),
+    wanted: &Desired,
+    instance: &Instance,
     step: HostStep,
     error: StepError,
 ) -> Stopped {
@@ -233,10 +235,11 @@ fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequen
 
 /// Converts a message to a command, and proposes it.
 async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Message) -> Result<(), StepError> {
-    let (id, epoch) = (wanted.id, wanted.epoch);
+    let id = wanted.id;
+    let epoch = wanted.epoch;
     let command = match message {
         Message::SnapshotTaken(snapshot) => {
-            let size = snapshot_size(ctx, view, (id.into(), *snapshot)).await;
+            let size = snapshot_size(ctx, view, id.into(), *snapshot).await;
             Command::Snapshot(SnapshotCommand::Taken { instance: id, id: *snapshot, epoch, size })
         }
         Message::SnapshotFailed(snapshot, why) => Command::Snapshot(snapshot_failed(ctx, wanted, *snapshot, why)),
@@ -251,10 +254,13 @@ async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Mes
         }
         Message::DeleteEphemeral => {
             if let Some(moving) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
-                let (target_epoch, reason) = (moving.target_epoch, "it is ephemeral and has stopped".to_owned());
+                let target_epoch = moving.target_epoch;
+                let reason = "it is ephemeral and has stopped".to_owned();
                 propose(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await?;
             }
-            let (intent, stop, at) = (Intent::Deleted, StopMode::default(), ctx.clock.now());
+            let intent = Intent::Deleted;
+            let stop = StopMode::default();
+            let at = ctx.clock.now();
             Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })
         }
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
@@ -281,7 +287,8 @@ fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Repo
     let at = ctx.clock.now().max(after_last(wanted));
     let reason = reason.filter(|reason| !reason.is_empty());
     let reason = reason.map(|reason| recorded(&ctx.cluster.view(), wanted.id, ctx.me, &reason));
-    let (epoch, generation) = (wanted.epoch, wanted.generation);
+    let epoch = wanted.epoch;
+    let generation = wanted.generation;
     Report { epoch, generation, phase, made, request, reason, at }
 }
 

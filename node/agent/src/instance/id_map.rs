@@ -74,7 +74,8 @@ impl IdMapOptions {
         let held = held.filter(|held| self.keeps(*held));
         let mut ranges = held.into_iter().chain(self.sizes.iter().map(|size| IdMap { base, size: *size }));
         let Some(range) = ranges.find(|range| self.fits(*range)) else {
-            let (key, least) = (keys::SECURITY_IDMAP_BASE, keys::SECURITY_IDMAP_SIZE);
+            let key = keys::SECURITY_IDMAP_BASE;
+            let least = keys::SECURITY_IDMAP_SIZE;
             let why = format!("{key}: must be at least {least}, as its storage pool has no id-mapped mounts");
             return Err(StepError::Refused(why));
         };

@@ -64,13 +64,14 @@ pub(super) async fn suspend(
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
     let name = name.ok_or("it was started by an earlier release: restart it first")?;
     let limit = quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
-    save(driver, (view, instance), name, limit, spare).await?;
+    save(driver, view, instance, name, limit, spare).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
 
 async fn save(
     driver: &dyn InstanceDriver,
-    (view, instance): (&ClusterState, &Instance),
+    view: &ClusterState,
+    instance: &Instance,
     name: Uuid,
     limit: Option<u64>,
     spare: Option<u64>,
@@ -99,7 +100,8 @@ fn is_full(error: &Error) -> bool {
 /// Runs `work` while a running VM's memory is saved next to its disk. The VM is paused meanwhile.
 pub(super) async fn while_saved<T>(
     agent: &Arc<Agent>,
-    (view, instance): (&ClusterState, &Instance),
+    view: &ClusterState,
+    instance: &Instance,
     name: Uuid,
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
@@ -109,7 +111,7 @@ pub(super) async fn while_saved<T>(
     let spare = spare(&agent.ctx, view, instance).await?;
     // Nobody else resumes it.
     let lock = agent.migration.paused.lock(instance.id).await;
-    let done = match save(&**driver, (view, instance), name, limit, spare).await {
+    let done = match save(&**driver, view, instance, name, limit, spare).await {
         Ok(()) => work.await,
         Err(why) => Err(why),
     };
@@ -134,7 +136,8 @@ fn belongs(instance: &Instance, name: Uuid) -> bool {
 /// that memory. `found` is what remains of its last start.
 pub(super) async fn choose(
     drivers: &Drivers,
-    (instance, wanted): (&Instance, &Desired),
+    instance: &Instance,
+    wanted: &Desired,
     found: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
@@ -156,7 +159,8 @@ pub(super) async fn choose(
 /// quota would count it. The VM is down, and the job, which the cluster has confirmed, gives the disk a new history.
 pub(super) async fn forget_foreign(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     if instance.spec.kind == Kind::VirtualMachine {
-        let (directory, own) = (spec::vm_disk(ctx, view, instance).await?.state, instance.spec.saved_memory());
+        let directory = spec::vm_disk(ctx, view, instance).await?.state;
+        let own = instance.spec.saved_memory();
         if own.is_none() || ctx.drivers.saved(&directory).await? != own {
             ctx.drivers.forget(&directory).await?;
         }

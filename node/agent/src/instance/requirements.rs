@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn what_the_image_needs_is_there_or_named() {
-        let (container, vm) = (Kind::Container, Kind::VirtualMachine);
+        let container = Kind::Container;
+        let vm = Kind::VirtualMachine;
         for (kind, needs, given, reported) in [
             (container, ("image.requirements.cgroup", "v1"), ("user.x", ""), "systemd.unified_cgroup_hierarchy=0"),
             (container, ("image.requirements.nesting", "true"), ("user.x", ""), "set security.nesting=true"),

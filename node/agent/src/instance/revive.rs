@@ -47,7 +47,10 @@ mod tests {
     fn a_paused_guest_that_had_to_end_starts_again() {
         let mut web = testing::instance("web");
         web.spec.config = testing::map(&[("replication.failover", "true")]);
-        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Frozen, Timestamp(1));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Frozen;
+        let at = Timestamp(1);
         web.placement = Placement::On { node: NodeId(1), epoch };
         web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let ended = GuestStatus {

@@ -29,7 +29,8 @@ mod tests {
     fn only_qemu_gets_layers_and_only_in_directories() {
         let is_layered = |(kind, format): (PoolKind, &str), guest: Kind, engine: &str| {
             let pool = Pool { kind, config: map(&[("volume.block.type", format)]), ..testing::pool("p") };
-            let (mut state, mut instance) = (ClusterState::default(), testing::instance("v1"));
+            let mut state = ClusterState::default();
+            let mut instance = testing::instance("v1");
             state.pools.insert(pool.name.clone(), pool);
             (instance.spec.kind, instance.spec.config) = (guest, map(&[("vm.engine", engine)]));
             instance.spec.devices.insert("root".into(), map(&[("type", "disk"), ("path", "/"), ("pool", "p")]));
@@ -45,7 +46,8 @@ mod tests {
     #[test]
     fn root_volumes_follow_the_defaults_of_their_pool() {
         let accounting = |config: &[(&str, &str)]| {
-            let (mut state, pool) = (ClusterState::default(), Pool { config: map(config), ..testing::pool("p") });
+            let mut state = ClusterState::default();
+            let pool = Pool { config: map(config), ..testing::pool("p") };
             state.pools.insert(pool.name.clone(), pool.clone());
             accounting(&state, &pool.name)
         };

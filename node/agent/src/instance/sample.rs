@@ -73,7 +73,9 @@ impl Samples {
                 if samples.get(&id).is_none_or(|s| s.pid != pid) {
                     let live = LiveState { pid, started_at, ..LiveState::default() };
                     let first_seen = Instant::now();
-                    let (taken, disk_taken, counted) = (None, None, None);
+                    let taken = None;
+                    let disk_taken = None;
+                    let counted = None;
                     samples.insert(id, Sample { pid, started_at, first_seen, taken, disk_taken, counted, live });
                 }
             }
@@ -128,14 +130,16 @@ impl Samples {
             Some(_) => (measured.disk_used, measured.disk_total),
             None => (sample.live.disk_used, sample.live.disk_total),
         };
-        let (now, counters) = (Instant::now(), counters(&measured));
+        let now = Instant::now();
+        let counters = counters(&measured);
         let (since, earlier) = *sample.counted.get_or_insert((now, counters));
         let is_due = now - since >= WINDOW;
         if is_due {
             sample.counted = Some((now, counters));
         }
         let rates = sample.live.rates.filter(|_| !is_due).or_else(|| counters.since(earlier, now - since));
-        let (pid, started_at) = (sample.pid, sample.started_at);
+        let pid = sample.pid;
+        let started_at = sample.started_at;
         sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measured };
         sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOTING } else { EARLY }));
         sample.disk_taken = disk.map(|took| (now, took)).or(sample.disk_taken);

@@ -67,7 +67,8 @@ pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir
 
 /// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster knows.
 async fn release(cluster: &dyn Cluster) -> bool {
-    let (me, mut is_first) = (cluster.standing().me, true);
+    let me = cluster.standing().me;
+    let mut is_first = true;
     while let Ok(view) = cluster.linearizable().await {
         // If the agent got no answer, its last proposal may still be in flight. So this revokes what it may have
         // proposed, and then checks again.

@@ -72,7 +72,7 @@ pub(crate) async fn build(
     let GuestDevices { nics, mut disks, files, proxies, volumes, mut missing } =
         device::build(ctx, view, instance, &mut drawn, stays).await?;
     fail_for(&missing, stays)?;
-    let cloud_init_id = identify(view, &config, (wanted, purpose), &mut drawn);
+    let cloud_init_id = identify(view, &config, wanted, purpose, &mut drawn);
     let mut limits = limits(&config, ctx, instance.id)?;
     let own = match instance.spec.kind {
         Kind::Container => {
@@ -149,7 +149,8 @@ fn goes_on(view: &StateView, instance: &Instance, wanted: &Desired) -> bool {
 fn identify(
     view: &StateView,
     config: &Config,
-    (wanted, purpose): (&Desired, Purpose<'_>),
+    wanted: &Desired,
+    purpose: Purpose<'_>,
     drawn: &mut Drawn<'_>,
 ) -> String {
     let instance = drawn.instance;

@@ -108,24 +108,26 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if settled && steps.contains(&Step::Host(HostStep::Start)) {
         agent.note_restart(id);
     }
-    work(agent, &view, (&wanted, &actual), &steps, patient).await
+    work(agent, &view, &wanted, &actual, &steps, patient).await
 }
 
 /// Executes the steps of a pass.
 async fn work(
     agent: &Arc<Agent>,
     view: &StateView,
-    (wanted, actual): (&Desired, &Actual),
+    wanted: &Desired,
+    actual: &Actual,
     steps: &[Step],
     patient: bool,
 ) -> Pass {
-    let (ctx, id) = (&agent.ctx, wanted.id);
+    let ctx = &agent.ctx;
+    let id = wanted.id;
     tracing::debug!(instance = %id, ?steps, "working");
     // A guest may take any time to stop, or never stop. A clean stop needs no permit, because a few slow ones would
     // block all other instances.
     let asks_first = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
     let (ask, rest) = steps.split_at(usize::from(asks_first));
-    if let Err(stopped) = execute::all(agent, (wanted, actual), ask, patient).await {
+    if let Err(stopped) = execute::all(agent, wanted, actual, ask, patient).await {
         return ended(stopped);
     }
     let _permit = match semaphore(agent, view.volume(id), steps) {
@@ -136,11 +138,11 @@ async fn work(
         // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
         return Pass::Again;
     }
-    let outcome = execute::all(agent, (wanted, actual), rest, patient).await;
+    let outcome = execute::all(agent, wanted, actual, rest, patient).await;
     // Until the steps have been reported, the next pass finds the same end again.
     if matches!(outcome, Ok(()) | Err(execute::Stopped::Reported))
         && let Some(instance) = view.instances.get(&id)
-        && let Some(end) = end::of((view, ctx.me), instance, (wanted, actual), steps)
+        && let Some(end) = end::of(view, ctx.me, instance, wanted, actual, steps)
     {
         // Sending fails only if there is no subscriber.
         let _ = agent.ends.send(end);
@@ -153,24 +155,19 @@ async fn work(
     }
     match outcome {
         Ok(()) => Pass::Again,
-        Err(execute::Stopped::Unchanged) => free_space(agent, (wanted, actual), steps, Pass::Done).await,
+        Err(execute::Stopped::Unchanged) => free_space(agent, wanted, actual, steps, Pass::Done).await,
         Err(execute::Stopped::Later(why)) if !why.passes() => {
-            free_space(agent, (wanted, actual), steps, Pass::Later(why)).await
+            free_space(agent, wanted, actual, steps, Pass::Later(why)).await
         }
         Err(stopped) => ended(stopped),
     }
 }
 
 /// Executes the removals that the `failed` steps would hold back for ever. If there are none, the pass ends as `otherwise`.
-async fn free_space(
-    agent: &Arc<Agent>,
-    (wanted, actual): (&Desired, &Actual),
-    failed: &[Step],
-    otherwise: Pass,
-) -> Pass {
+async fn free_space(agent: &Arc<Agent>, wanted: &Desired, actual: &Actual, failed: &[Step], otherwise: Pass) -> Pass {
     let mut pass = otherwise;
     for removal in plan::plan_removals(wanted, actual).iter().filter(|removal| !failed.starts_with(removal)) {
-        match execute::all(agent, (wanted, actual), removal, true).await {
+        match execute::all(agent, wanted, actual, removal, true).await {
             Ok(()) => return Pass::Again,
             Err(stopped) => pass = ended(stopped),
         }
@@ -204,7 +201,8 @@ async fn under_lease(agent: &Agent, view: &StateView, instance: &Instance, wante
 
 /// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
 async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
-    let (ctx, on_its_way) = (&agent.ctx, instance.placement.moving()?);
+    let ctx = &agent.ctx;
+    let on_its_way = instance.placement.moving()?;
     match on_its_way.to == Some(ctx.me) {
         true => Some(target::pass(&agent.for_migration(), view, instance, on_its_way).await),
         false if on_its_way.from == ctx.me && instance.placement.is_tended() => None,

@@ -75,7 +75,8 @@ pub(super) async fn render(
     let asked = keys::instance::VOLATILE_APPLY_TEMPLATE.of(&instance.spec.config);
     let due = [asked.unwrap_or(event), event, "start"];
     let files = NodeFiles { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), pools: ctx.pools.clone() };
-    let (guest, mut offered) = (Tree::Instance(instance.id), BTreeMap::new());
+    let guest = Tree::Instance(instance.id);
+    let mut offered = BTreeMap::new();
     for (path, template) in &metadata.templates {
         let Some(trigger) = due.iter().find(|trigger| template.when.iter().any(|w| w == *trigger)) else { continue };
         let failed = |why: String| format!("template {:?} for {path}: {why}", template.template);
@@ -133,7 +134,8 @@ pub(super) async fn render(
 /// Fails if the notes cannot be read or written.
 pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), String> {
     let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: None };
-    let (id, name) = (instance.id, instance.name.to_string().into_bytes());
+    let id = instance.id;
+    let name = instance.name.to_string().into_bytes();
     if image.note(id, NAMED).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
         image.set_note(id, NAMED, name).await.map_err(|e| e.to_string())?;
     }
@@ -167,7 +169,8 @@ struct Subject<'a> {
 
 impl Subject<'_> {
     fn rendered(&self, source: &str) -> Result<Vec<u8>, String> {
-        let (instance, view) = (self.instance, self.view);
+        let instance = self.instance;
+        let view = self.view;
         let config = cloud_init::for_templates(view.expanded_config(&instance.project, &instance.spec));
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         let about = context! {

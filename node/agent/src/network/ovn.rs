@@ -74,7 +74,8 @@ pub struct Overlay {
 impl Overlay {
     /// Creates the value; nothing is done before [`Overlay::run`] or a pass of the agent.
     pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
-        let (chassis, fault) = (watch::Sender::new(None), watch::Sender::new(None));
+        let chassis = watch::Sender::new(None);
+        let fault = watch::Sender::new(None);
         Overlay { switch, options, host, runner, chassis, fault, created: Instant::now() }
     }
 
@@ -154,7 +155,8 @@ impl Overlay {
         for port in port::of(view, instance) {
             let name = port.name();
             if let Err(error) = self.switch.port_up(&name, UP).await {
-                let (instance, device) = (&instance.name, &port.device);
+                let instance = &instance.name;
+                let device = &port.device;
                 tracing::warn!(%instance, device, port = name, error = chain(&error), "the interface is not up yet");
             }
         }

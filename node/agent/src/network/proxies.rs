@@ -277,9 +277,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_agent_takes_over_what_was_applied() {
-        let (me, epoch, directory) = (NodeId(1), Epoch(1), tempfile::tempdir().unwrap());
+        let me = NodeId(1);
+        let epoch = Epoch(1);
+        let directory = tempfile::tempdir().unwrap();
         let mut web = instance("tcp:192.0.2.1:80", "tcp:10.0.0.5:80");
-        let (phase, generation, at) = (Phase::Running, Generation(1), Timestamp(1));
+        let phase = Phase::Running;
+        let generation = Generation(1);
+        let at = Timestamp(1);
         web.placement = Placement::On { node: me, epoch };
         web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let mut view = ClusterState::default();

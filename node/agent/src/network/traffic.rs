@@ -159,7 +159,8 @@ impl Agent {
     }
 
     async fn read_counters(&self) -> io::Result<()> {
-        let (ctx, meter) = (&self.ctx, &self.meter);
+        let ctx = &self.ctx;
+        let meter = &self.meter;
         let mut saved = meter.saved.lock().await;
         let links = ctx.networks.host.list_links().await.map_err(io::Error::other)?;
         let ours = links.into_iter().filter(|link| link.name.starts_with(nic::HOST_PREFIX));
@@ -171,7 +172,8 @@ impl Agent {
         if *counts == saved.0 || saved.1.elapsed() < SAVE && !counts.has_other_interfaces(&saved.0) {
             return Ok(());
         }
-        let (copy, file) = (counts.clone(), meter.file.clone());
+        let copy = counts.clone();
+        let file = meter.file.clone();
         drop(counts);
         *saved = (tokio::task::spawn_blocking(move || copy.save(&file).map(|()| copy)).await??, Instant::now());
         Ok(())
@@ -193,7 +195,8 @@ mod tests {
 
     #[test]
     fn each_byte_counts_once() {
-        let (mut counts, now) = (Counts::default(), ("first", 203_001));
+        let mut counts = Counts::default();
+        let now = ("first", 203_001);
         assert_eq!(read(&mut counts, now, 5, 1000), 0, "sent before counting began");
         assert_eq!(read(&mut counts, now, 5, 1100), 100);
         assert_eq!(read(&mut counts, now, 5, 0), 100, "being deleted");
@@ -210,7 +213,8 @@ mod tests {
     #[test]
     fn a_new_agent_continues_from_the_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, now) = (directory.path().join("traffic.json"), ("boot", 203_001));
+        let file = directory.path().join("traffic.json");
+        let now = ("boot", 203_001);
         let mut counts = Counts::load(&file);
         read(&mut counts, now, 5, 0);
         read(&mut counts, now, 5, 100);

@@ -56,7 +56,7 @@ pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: Snapsho
 }
 
 /// Returns the size of a snapshot in bytes, or 0 if it is unknown. That of a backup is never shown.
-pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, (volume, id): (VolumeId, SnapshotId)) -> u64 {
+pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, volume: VolumeId, id: SnapshotId) -> u64 {
     let shown = state.volume(volume).filter(|_| !state.backups.contains_key(&(volume, id)));
     let Some(Ok(store)) = shown.map(|volume| store(ctx, volume)) else { return 0 };
     store.snapshots.usage(volume, id).await.unwrap_or_default()
@@ -175,10 +175,12 @@ pub(crate) async fn copy(ctx: &Context, volume: Volume<'_>, of: &CopyOf, to: &Ne
     let source = Source { node, pool: pool(from)?, volume: from.id, epoch, selection, runs: false };
     let refresh = volume.job().is_some();
     tracing::info!(source = %from, copy = %volume, owner = %node, refresh, "copying");
-    let (store, pool) = (store(ctx, volume)?, pool(volume)?);
-    let (transfers, progress) = (ctx.transfers(), Progress::new());
+    let store = store(ctx, volume)?;
+    let pool = pool(volume)?;
+    let transfers = ctx.transfers();
+    let progress = Progress::new();
     tokio::select! {
-        copied = bring(&transfers, &source, (&store, &pool), to, refresh, &progress) => copied.map(drop),
+        copied = bring(&transfers, &source, &store, &pool, to, refresh, &progress) => copied.map(drop),
         () = deleted(ctx, volume.id) => Err(StepError::Overtaken),
     }
 }

@@ -92,7 +92,8 @@ pub(crate) fn plan(desired: &Desired<'_>, found: Option<FoundVolume>) -> Plan {
 
 /// Snapshots are taken before a job, which was requested after them.
 fn maintain(desired: &Desired<'_>) -> Plan {
-    let (mut take, mut remove) = (Vec::new(), Vec::new());
+    let mut take = Vec::new();
+    let mut remove = Vec::new();
     for request in desired.snapshots {
         match *request {
             SnapshotRequest::Take(id) => take.push(VolumeStep::TakeSnapshot(id)),

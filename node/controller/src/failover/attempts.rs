@@ -93,7 +93,9 @@ mod tests {
 
     #[test]
     fn stranded_instances_are_looked_at_less_and_less_often() {
-        let (mut attempts, begun, pass) = (Attempts::default(), Instant::now(), Duration::from_millis(500));
+        let mut attempts = Attempts::default();
+        let begun = Instant::now();
+        let pass = Duration::from_millis(500);
         let mut looks = 0;
         for at in (0..1200).map(|n| begun + pass * n) {
             if !attempts.rest(&[WEB].into(), at) {
@@ -109,7 +111,8 @@ mod tests {
 
     #[test]
     fn an_older_copy_is_used_if_the_newest_one_cannot_be() {
-        let (mut attempts, now) = (Attempts::default(), Instant::now());
+        let mut attempts = Attempts::default();
+        let now = Instant::now();
         let [new, old] = [1, 2].map(NodeId);
         let chosen = |attempts: &mut Attempts| {
             let mut copies = BTreeMap::from([(WEB, vec![(new, 5), (old, 60)])]);

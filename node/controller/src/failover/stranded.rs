@@ -17,7 +17,8 @@ const TIMEOUT: u64 = 600;
 pub(super) type Stranded = BTreeMap<Cause, String>;
 
 pub(super) fn cause(instance: &Instance) -> Cause {
-    let (kind, project) = (Kind::Failover, Some(instance.project.clone()));
+    let kind = Kind::Failover;
+    let project = Some(instance.project.clone());
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
@@ -37,7 +38,8 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
     if !is_to_run || instance.is_guarded() || !view.wants_failover(instance) {
         return None;
     }
-    let (name, is_fenced) = (&member.name, view.is_fenced(node));
+    let name = &member.name;
+    let is_fenced = view.is_fenced(node);
     match view.stays_with_member(instance) {
         _ if !is_fenced && now < since.plus_secs(TIMEOUT) => None,
         Some(why) => Some(format!(
@@ -72,12 +74,16 @@ mod tests {
 
     /// An instance with failover on a member that is offline, and a copy of it on another one.
     fn lost() -> (ClusterState, Instance) {
-        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        let mut state = ClusterState::default();
+        let mut web = testing::instance("web");
         let member = testing::member(NodeId(1), "node1");
         state.members.insert(member.id, Member { health: Health::Offline { since: SINCE }, ..member });
         web.spec.config = map(&[("replication.failover", "true")]);
         (web.run.intent, web.placement) = (Intent::Running, Placement::On { node: NodeId(1), epoch: Epoch(1) });
-        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Running, Timestamp(1));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let phase = Phase::Running;
+        let at = Timestamp(1);
         web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         state.standbys.insert(web.id, [NodeId(2)].into());
         (state, web)

@@ -41,7 +41,8 @@ impl Takeovers {
     /// Another member was instructed to take the instance over from its owner.
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
         let Some((from, epoch)) = instance.placement.owner() else { return };
-        let (begun, has_arrived) = (Instant::now(), false);
+        let begun = Instant::now();
+        let has_arrived = false;
         let new = || Takeover { from, epoch, begun, silence: heartbeats.silence(from), has_arrived };
         self.under_way.entry(instance.id).or_insert_with(new);
     }
@@ -119,10 +120,12 @@ mod tests {
     #[test]
     fn each_takeover_is_reported_once() {
         let events = EventHub::new(LocalCluster::begun(testing::init()));
-        let (mut reported, heartbeats) = (events.subscribe(true), Heartbeats::default());
+        let mut reported = events.subscribe(true);
+        let heartbeats = Heartbeats::default();
         let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
         let mut takeovers = Takeovers::new(events, metrics.clone());
-        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        let mut state = ClusterState::default();
+        let mut web = testing::instance("web");
         for node in OWNERS {
             state.members.insert(node, testing::member(node, &format!("node{node}")));
         }
@@ -143,7 +146,10 @@ mod tests {
         assert_eq!(event["context"], serde_json::json!({"reason": "failover", "from": "node1", "to": "node2"}));
         let counted = |metrics: &FailoverMetrics| (metrics.takeovers.get(), metrics.downtime.get_sample_count());
         assert_eq!(counted(&metrics), (1, 0), "it does not run yet");
-        let (epoch, generation, phase, at) = (Epoch(2), Generation(1), Phase::Running, Timestamp(1));
+        let epoch = Epoch(2);
+        let generation = Generation(1);
+        let phase = Phase::Running;
+        let at = Timestamp(1);
         web.report = Some(Report { epoch, generation, phase, made: true, request: 1, reason: None, at });
         state.instances.insert(web.id, web);
         takeovers.follow(&state, &heartbeats);

@@ -48,7 +48,8 @@ struct Link {
 
 impl Work {
     pub(super) fn new(owner: Uuid) -> Self {
-        let (desired, reconciler) = (Desired::new(owner), Reconciler::new(owner));
+        let desired = Desired::new(owner);
+        let reconciler = Reconciler::new(owner);
         Work { owner, desired, reconciler, link: None, away: None, again: false }
     }
 

@@ -91,7 +91,8 @@ async fn an_exit_scripted_by_another_process_sends_an_event() {
 #[tokio::test]
 async fn failures_happen_once_before_or_after_the_effect() {
     let driver = FakeDriver::new(FakeHost::new());
-    let (guest, host) = (guest(), driver.host().clone());
+    let guest = guest();
+    let host = driver.host().clone();
     driver.prepare(&guest).await.unwrap();
     host.fail_next(guest.id, Op::Start, "no memory").unwrap();
     let error = driver.start(&guest).await.unwrap_err().to_string();
@@ -148,7 +149,8 @@ async fn delays_apply() {
 #[tokio::test]
 async fn a_vm_changes_engines_only_while_it_is_stopped() {
     let driver = |engine| Arc::new(FakeDriver::of_engine(FakeHost::new(), engine)) as Arc<dyn InstanceDriver>;
-    let (qemu, vmm) = (driver(Engine::Qemu), driver(Engine::Vmm));
+    let qemu = driver(Engine::Qemu);
+    let vmm = driver(Engine::Vmm);
     let drivers = Drivers::new([qemu.clone(), vmm.clone()]);
     let usual = GuestSpec { guest: Guest::Vm(Vm::default()), ..guest() };
     let micro = Vm { micro: Some(Box::default()), ..Vm::default() };

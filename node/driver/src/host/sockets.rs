@@ -127,7 +127,8 @@ mod tests {
     #[tokio::test]
     async fn a_guest_reaches_the_next_process_at_the_same_place() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, id) = (directory.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
+        let path = directory.path().join("sock");
+        let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         for _ in 0..2 {
             // Dropped without a word, as by a kill.
             let sockets = Sockets::default();
@@ -147,7 +148,8 @@ mod tests {
     #[tokio::test]
     async fn a_guest_has_few_connections_at_a_time() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, id) = (directory.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
+        let path = directory.path().join("sock");
+        let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         let sockets = Sockets::default();
         let mut calls = sockets.calls().unwrap();
         sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();

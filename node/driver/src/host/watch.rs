@@ -41,7 +41,8 @@ impl Watcher {
         if self.lock().insert(id, process) == Some(process) {
             return;
         }
-        let (events, watched) = (self.events.clone(), Arc::clone(&self.watched));
+        let events = self.events.clone();
+        let watched = Arc::clone(&self.watched);
         let shutdown = self.supervisor.shutdown().token();
         self.supervisor.spawn("guest watch", OnExit::Log, async move {
             let ended = async {

@@ -40,7 +40,8 @@ fn only_ordinary_containers_share_a_profile() {
 
 #[tokio::test]
 async fn the_profile_is_compiled_once_unless_it_is_no_longer_enforced() {
-    let (list, runner) = (tempfile::NamedTempFile::new().unwrap(), ScriptedRunner::new());
+    let list = tempfile::NamedTempFile::new().unwrap();
+    let runner = ScriptedRunner::new();
     let loader = Loader { list: list.path().to_owned(), ..Loader::new() };
     runner.on_prefix(&["apparmor_parser"], Answer::fail(1, "Permission denied"));
     runner.on_prefix(&["apparmor_parser"], Answer::ok(""));

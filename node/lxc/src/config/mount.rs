@@ -53,7 +53,8 @@ fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
 }
 
 pub(super) fn mount(source: &Path, inside: &str, options: &str) -> String {
-    let (source, inside) = (escape(&source.to_string_lossy()), escape(inside.trim_start_matches('/')));
+    let source = escape(&source.to_string_lossy());
+    let inside = escape(inside.trim_start_matches('/'));
     format!("{source} {inside} none {options} 0 0")
 }
 

@@ -96,7 +96,8 @@ fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
     if let Some(parent) = &routed.parent {
         lines.extend([("link".into(), parent.clone()), ("l2proxy".into(), "1".into())]);
     }
-    let (mut next_hops, mut answers) = (Vec::new(), Vec::new());
+    let mut next_hops = Vec::new();
+    let mut answers = Vec::new();
     for (ip, gateway) in &routed.addresses {
         // The same addresses on every host.
         let (family, length, next_hop, flag) = match ip {
@@ -138,7 +139,9 @@ fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
 /// must be able to reboot even while the switch is down: the switch takes the interface once it is back. The interface
 /// is brought up once more at the end: a switch that took it while LXC brought it up may have undone that.
 fn registration_hook(nic: &Nic, to: &SwitchPort) -> Result<String, Error> {
-    let (host, bridge, database) = (&nic.host_name, &to.bridge, to.database.to_string_lossy());
+    let host = &nic.host_name;
+    let bridge = &to.bridge;
+    let database = to.database.to_string_lossy();
     check_shell_safe(nic, &[host, &nic.name, bridge])?;
     if [&to.port, &*database].iter().any(|text| text.contains(['\'', '"', '\\', '$', '`'])) {
         return Err(Error::Unsupported(format!("device {}: port {:?} of {database:?}", nic.device, to.port)));

@@ -140,7 +140,8 @@ fn network_limits_and_disks() {
 #[test]
 fn weights_are_set_on_the_group_of_the_whole_instance() {
     let mut guest = guest();
-    let (name, mac) = ("eth0".to_owned(), "00:16:3e:00:00:01".parse().unwrap());
+    let name = "eth0".to_owned();
+    let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
     guest.nics = vec![Nic { device: name.clone(), name, host_name: "v1".into(), attachment, mac, mtu: None }];
     let without = of_config(&text(&guest, &host(unified())));
@@ -183,7 +184,8 @@ fn hidden_bridges_are_attached_by_a_hook() {
     assert!(text.contains("lxc.net.0.script.up = /sbin/ip link set dev v1 master br0 #\n"), "{text}");
     assert!(!text.contains("lxc.net.0.link"), "{text}");
     let port = |port: &str| {
-        let (database, bridge) = ("/run/db.sock".into(), "br-int".into());
+        let database = "/run/db.sock".into();
+        let bridge = "br-int".into();
         Attachment::Userspace(SwitchPort { database, bridge, port: port.into(), keys: vec!["iface-id", "own"] })
     };
     guest.nics[0].attachment = port("net-1 e");
@@ -214,7 +216,9 @@ fn interfaces_without_an_end_on_the_host() {
     let mut guest = guest();
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let mut lines = |attachment: Attachment| {
-        let (device, name, host_name) = ("e".into(), "eth1".into(), "v1".into());
+        let device = "e".into();
+        let name = "eth1".into();
+        let host_name = "v1".into();
         guest.nics = vec![Nic { device, name, host_name, attachment, mac, mtu: Some(1400) }];
         let text = text(&guest, &host(unified()));
         let own = text.lines().filter_map(|line| line.strip_prefix("lxc.net.0."));
@@ -227,7 +231,8 @@ fn interfaces_without_an_end_on_the_host() {
     );
     let moved = ["type = phys", "flags = up", "link = up0", "name = eth1", "mtu = 1400"];
     assert_eq!(lines(Attachment::Physical("up0".into())), moved);
-    let (link, none) = ("up0".to_owned(), Gateway::None);
+    let link = "up0".to_owned();
+    let none = Gateway::None;
     let ipvlan = Ipvlan { link, is_routed: false, ipv4_gateway: none, ipv6_gateway: none };
     let same_address = ["type = ipvlan", "flags = up", "ipvlan.mode = l2", "link = up0", "name = eth1", "mtu = 1400"];
     assert_eq!(lines(Attachment::Ipvlan(ipvlan, Vec::new())), same_address);
@@ -257,13 +262,16 @@ fn routed_interfaces() {
     let mut lines = |parent: Option<&str>, addresses: &[(&str, bool)]| {
         let addresses = addresses.iter().map(|(ip, gateway)| (ip.parse().unwrap(), *gateway)).collect();
         let attachment = Attachment::Routed(Routed { parent: parent.map(str::to_owned), addresses });
-        let (device, name, host_name) = ("e".into(), "eth1".into(), "v1".into());
+        let device = "e".into();
+        let name = "eth1".into();
+        let host_name = "v1".into();
         guest.nics = vec![Nic { device, name, host_name, attachment, mac, mtu: None }];
         let text = text(&guest, &host(unified()));
         let own = text.lines().filter_map(|line| line.strip_prefix("lxc.net.0."));
         own.map(str::to_owned).collect::<Vec<_>>()
     };
-    let (start, end) = (["type = veth", "flags = up", "veth.mode = router"], ["veth.pair = v1", "name = eth1"]);
+    let start = ["type = veth", "flags = up", "veth.mode = router"];
+    let end = ["veth.pair = v1", "name = eth1"];
     let mac = ["hwaddr = 00:16:3e:00:00:01"];
     let both = [
         "link = up0",

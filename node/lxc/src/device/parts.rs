@@ -82,7 +82,8 @@ impl Parts {
     pub(crate) fn of(config: &str) -> Self {
         let mut parts = Parts::default();
         // They stand before the device that they are for.
-        let (mut name, mut hook) = (None, None);
+        let mut name = None;
+        let mut hook = None;
         let mut lines = config.lines();
         for line in lines.by_ref().take_while(|line| *line != RAW) {
             let (key, value) = line.split_once(" = ").unwrap_or((line, ""));

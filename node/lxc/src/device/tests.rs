@@ -59,7 +59,8 @@ fn devices_are_read_from_the_config() {
         ..Interface::default()
     };
     let disk = |source: &str, path: &str, readonly| {
-        let (source, path) = (source.into(), path.into());
+        let source = source.into();
+        let path = path.into();
         Device::Disk(Disk { source, path, readonly, propagation: None, shift: false })
     };
     let disks = [disk("/srv/my data", "/mnt/my data", true), disk(r"/srv/a\040", "/a", false)];
@@ -72,7 +73,9 @@ fn devices_are_read_from_the_config() {
 fn an_interface_that_shares_one_of_the_host_is_read() {
     let config = "lxc.net.0.type = macvlan\nlxc.net.0.flags = up\nlxc.net.0.macvlan.mode = bridge\n\
                   lxc.net.0.link = up0\nlxc.net.0.name = eth0\nlxc.net.0.hwaddr = 00:16:3e:00:00:01\n";
-    let (name, mac, link) = ("eth0".into(), "00:16:3e:00:00:01".into(), Some("up0".into()));
+    let name = "eth0".into();
+    let mac = "00:16:3e:00:00:01".into();
+    let link = Some("up0".into());
     let shared = Interface { kind: Kind::Macvlan, name, mac, link, ..Interface::default() };
     assert_eq!(of_config(config), [Device::Interface(shared)]);
 }
@@ -80,7 +83,8 @@ fn an_interface_that_shares_one_of_the_host_is_read() {
 #[test]
 fn interfaces_that_only_lxc_sets_up_wait_for_the_next_start() {
     let config = "lxc.net.0.type = phys\nlxc.net.0.flags = up\nlxc.net.0.link = up0\nlxc.net.0.name = eth0\n";
-    let (moved, shared) = (entries(config), entries(&config.replace("phys", "macvlan")));
+    let moved = entries(config);
+    let shared = entries(&config.replace("phys", "macvlan"));
     assert_eq!(changes(&moved, &shared), (vec![&moved[0]], vec![&shared[0]]));
     assert!(moved[0].device.waits_for_start() && !shared[0].device.waits_for_start());
     assert!(of_config(CONFIG).iter().all(|device| !device.waits_for_start()));
@@ -149,7 +153,8 @@ fn an_interface_stays_when_a_hook_sets_its_mtu() {
 #[test]
 fn propagation_is_part_of_a_disk() {
     let disk = |option: &str| of_config(&format!("lxc.mount.entry = /srv mnt none rbind,create=dir{option} 0 0"));
-    let (shared, private) = (disk(",rshared"), disk(",ro,private"));
+    let shared = disk(",rshared");
+    let private = disk(",ro,private");
     let flags = |disk: &[Device]| match disk {
         [Device::Disk(disk)] => (disk.readonly, disk.propagation),
         other => panic!("{other:?}"),

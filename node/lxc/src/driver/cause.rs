@@ -24,7 +24,8 @@ impl Terms {
     pub(super) fn of(directory: &Path, guest: &GuestSpec, container: &Container) -> Self {
         let disks = guest.disks.iter().map(|disk| {
             let inside = disk.path.as_deref().unwrap_or("/");
-            let (device, from) = (&disk.device, disk.source.display());
+            let device = &disk.device;
+            let from = disk.source.display();
             let meaning = format!("device {device}: its source {from} cannot be mounted at {inside}");
             let source = staged::source(directory, disk).unwrap_or_else(|_| disk.source.clone());
             let part = match disk.options.shift {

@@ -56,7 +56,9 @@ impl LxcDriver {
         let directory = self.directory(guest.id);
         let held = held(&running, &directory).await?;
         let mut parts = Parts::of(&text);
-        let (mut errors, mut failures, mut has_start) = (Vec::new(), BTreeMap::new(), true);
+        let mut errors = Vec::new();
+        let mut failures = BTreeMap::new();
+        let mut has_start = true;
         for (section, error) in refused {
             match section {
                 Section::Device(name) => {
@@ -86,7 +88,7 @@ impl LxcDriver {
             parts.devices = held.devices;
             return Ok(Some(Outcome { config: parts.text(), has_start, failure: Error::of_changes(guest.id, errors) }));
         }
-        let changed = self.change_devices(&running, (held, &mut parts), failures).await?;
+        let changed = self.change_devices(&running, held, &mut parts, failures).await?;
         let Some(failures) = changed else { return Ok(None) };
         errors.extend(failures.into_iter().map(|(name, failure)| failure.into_error(guest.id, &name)));
         let config = if errors.is_empty() { text } else { parts.text() };
@@ -111,13 +113,15 @@ impl LxcDriver {
     async fn change_devices(
         &self,
         running: &Running<'_>,
-        (held, parts): (Parts, &mut Parts),
+        held: Parts,
+        parts: &mut Parts,
         failures: Failures,
     ) -> Result<Option<Failures>, Error> {
         let Running { id, init, .. } = *running;
         let directory = self.directory(id);
         let spoiled = read_spoiled(&directory, init);
-        let (has, wanted) = (held.devices.clone(), parts.devices.clone());
+        let has = held.devices.clone();
+        let wanted = parts.devices.clone();
         let mut follower = Follower { guest: running, has, held: held.devices, wanted, failures, spoiled };
         parts.devices = follower.target();
         let (old, new) = changes(&follower.has, &parts.devices);

@@ -220,7 +220,8 @@ impl Follower<'_> {
         for entry in old {
             let name = entry.id().into_owned();
             if let Err(error) = self.guest.unplug(&entry.device).await {
-                let (why, has_failed) = (chain(&error), self.failures.contains_key(&name));
+                let why = chain(&error);
+                let has_failed = self.failures.contains_key(&name);
                 if !has_failed {
                     self.failures.insert(name, Failure::Failed(why));
                     return false;
@@ -237,7 +238,8 @@ impl Follower<'_> {
             self.has.push(new.clone());
             return true;
         };
-        let (name, why) = (new.id().into_owned(), chain(&error));
+        let name = new.id().into_owned();
+        let why = chain(&error);
         if self.failures.contains_key(&name) {
             tracing::error!(device = name, why, "cannot restore a device of the running guest");
             self.held.retain(|held| held != new);

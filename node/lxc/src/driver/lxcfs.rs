@@ -23,7 +23,8 @@ impl LxcDriver {
     pub(super) async fn renew_lxcfs(&self, found: &GuestStatus) {
         let Some(init) = found.pid.filter(|_| found.state == State::Running).and_then(Process::find) else { return };
         let mounts = fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
-        let (source, directory) = (&self.host.lxcfs, self.directory(found.id));
+        let source = &self.host.lxcfs;
+        let directory = self.directory(found.id);
         let ended = ended(&mounts, &device(source));
         if ended.is_empty() && !(fs::exists(directory.file(MISSING)) && lxcfs::runs(source)) {
             return;
@@ -88,7 +89,9 @@ fn ended(mounts: &str, device: &str) -> Vec<String> {
     let file = |line: &str| {
         let (place, kind) = line.split_once(" - ")?;
         let mut fields = place.split(' ').skip(2);
-        let (number, source, path) = (fields.next()?, fields.next()?, fields.next()?);
+        let number = fields.next()?;
+        let source = fields.next()?;
+        let path = fields.next()?;
         let is_ours = kind.starts_with("fuse.lxcfs ") && source == path;
         path.strip_prefix('/').filter(|path| is_ours && number != device && lxcfs::is_file(path)).map(str::to_owned)
     };
@@ -104,7 +107,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let directory = Directory::of(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
-        let (init, other) = (Process::find(std::process::id()).unwrap(), Process::find(1).unwrap());
+        let init = Process::find(std::process::id()).unwrap();
+        let other = Process::find(1).unwrap();
         assert!(missing(&directory, init).is_empty());
         note_missing(&directory, init, &["proc/uptime".to_owned()]).unwrap();
         assert_eq!(missing(&directory, init), ["proc/uptime"]);

@@ -24,7 +24,8 @@ pub(super) struct Running<'a> {
 #[async_trait]
 impl Hotplug for Running<'_> {
     async fn plug(&self, device: &Device) -> io::Result<()> {
-        let (runner, directory) = (&*self.driver.runner, self.driver.directory(self.id));
+        let runner = &*self.driver.runner;
+        let directory = self.driver.directory(self.id);
         let plugged = match device {
             Device::Interface(interface) => self.plug_interface(interface).await.map_err(io::Error::other),
             Device::Disk(disk) => return mount::attach(self.init, disk.clone(), directory.path().to_owned()).await,

@@ -28,7 +28,8 @@ impl LxcDriver {
     /// the start: the guest may have to boot first, and [`LxcDriver::renew_proxies`] tries again.
     pub(super) async fn serve(&self, id: InstanceId, init: Process, listening: Vec<Listener>) -> Result<(), Error> {
         for listener in listening {
-            let (proxy, side) = (listener.proxy.clone(), listener.side);
+            let proxy = listener.proxy.clone();
+            let side = listener.side;
             let served = listener.serve(&*self.runner, self.directory(id).path(), init).await;
             match served.map_err(|error| named(&proxy, &error)) {
                 Err(error) if side == Side::Instance => tracing::info!(instance = %id, %error, "a proxy must wait"),

@@ -222,7 +222,9 @@ impl LxcDriver {
     fn engine_args(&self, id: InstanceId, directory: &Directory) -> Vec<String> {
         let text = |name: &str| directory.file(name).to_string_lossy().into_owned();
         let path = self.lxc_path.to_string_lossy().into_owned();
-        let (config, pid, log) = (text("config"), text("monitor.pid"), text("lxc.log"));
+        let config = text("config");
+        let pid = text("monitor.pid");
+        let log = text("lxc.log");
         let name = id.to_string();
         ["-P", &path, "-n", &name, "-f", &config, "-p", &pid, "-o", &log, "-l", "WARN", "-d"].map(str::to_owned).into()
     }

@@ -94,7 +94,8 @@ fn tune(stream: &TcpStream) {
 /// The first line of a connection in the PROXY protocol, version 1.
 fn greeting(from: SocketAddr, to: SocketAddr) -> String {
     // A socket for both families shows IPv4 addresses as IPv6 ones.
-    let (source, target) = (from.ip().to_canonical(), to.ip().to_canonical());
+    let source = from.ip().to_canonical();
+    let target = to.ip().to_canonical();
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
     format!("PROXY {family} {source} {target} {} {}\r\n", from.port(), to.port())
 }
@@ -195,7 +196,8 @@ mod tests {
     async fn connections_lead_to_the_server_and_back() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (here, there) = (listener.local_addr().unwrap(), server.local_addr().unwrap());
+        let here = listener.local_addr().unwrap();
+        let there = server.local_addr().unwrap();
         let proxy = proxy(&format!("tcp:{here}"), &format!("tcp:{there}"));
         let _serving = basalt_runtime::spawn("proxy", async move { all(vec![listener.into()], &proxy).await });
         let mut client = TcpStream::connect(here).await.unwrap();
@@ -217,8 +219,10 @@ mod tests {
     async fn each_port_leads_to_its_own() {
         let bind = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = |listener: &std::net::TcpListener| listener.local_addr().unwrap().port();
-        let (listeners, servers) = ([bind(), bind()], [bind(), bind()]);
-        let ([a, b], [c, d]) = (listeners.each_ref().map(port), servers.each_ref().map(port));
+        let listeners = [bind(), bind()];
+        let servers = [bind(), bind()];
+        let [a, b] = listeners.each_ref().map(port);
+        let [c, d] = servers.each_ref().map(port);
         let proxy = proxy(&format!("tcp:127.0.0.1:{a},{b}"), &format!("tcp:127.0.0.1:{c},{d}"));
         let sockets = listeners.into_iter().map(OwnedFd::from).collect();
         let _serving = basalt_runtime::spawn("proxy", async move { all(sockets, &proxy).await });
@@ -237,7 +241,8 @@ mod tests {
     async fn answers_reach_the_client_that_asked() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (here, there) = (socket.local_addr().unwrap(), server.local_addr().unwrap());
+        let here = socket.local_addr().unwrap();
+        let there = server.local_addr().unwrap();
         let proxy = proxy(&format!("udp:{here}"), &format!("udp:{there}"));
         let _serving = basalt_runtime::spawn("proxy", async move { all(vec![socket.into()], &proxy).await });
         let mut buffer = [0; 16];

@@ -58,7 +58,9 @@ fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Resu
     let init: Process = serde_json::from_str(init)?;
     let proxy: Proxy = serde_json::from_str(settings)?;
     let namespace = |name: &str| File::open(format!("/proc/{}/ns/{name}", init.pid));
-    let (network, mounts, users) = (namespace("net")?, namespace("mnt")?, namespace("user")?);
+    let network = namespace("net")?;
+    let mounts = namespace("mnt")?;
+    let users = namespace("user")?;
     let own_users = File::open("/proc/self/ns/user")?;
     // Only now is it certain that the namespaces are the guest's.
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
@@ -80,7 +82,8 @@ fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Resu
     }
     // Servers at unix sockets may serve root only. A privileged guest's is the host's.
     let usual = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
-    let (uid, gid) = (proxy.connects_as.0.unwrap_or(usual), proxy.connects_as.1.unwrap_or(usual));
+    let uid = proxy.connects_as.0.unwrap_or(usual);
+    let gid = proxy.connects_as.1.unwrap_or(usual);
     let failed = |key: &str, id: u32, error: Errno| io::Error::other(format!("{key}: cannot become {id}: {error}"));
     setgid(Gid::from_raw(gid)).map_err(|error| failed(SECURITY_GID.name(), gid, error))?;
     setuid(Uid::from_raw(uid)).map_err(|error| failed(SECURITY_UID.name(), uid, error))?;

@@ -54,7 +54,8 @@ async fn device_files_are_there_at_start_and_change_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn device_files_work_outside_dev() {
     let Some(bed) = TestBed::new() else { return };
-    let (driver, mut guest) = (bed.driver(), bed.guest(RootKind::Mapped));
+    let driver = bed.driver();
+    let mut guest = bed.guest(RootKind::Mapped);
     guest.device_files = vec![file(5, "/srv/jail/zero")];
     launch(&driver, &guest).await;
     guest.device_files.push(file(5, "/opt/zero"));

@@ -64,7 +64,8 @@ async fn commands_share_one_sealed_copy_of_the_engine_unless_the_guest_is_privil
 /// Returns the inodes of the programs in memory that run commands in a guest.
 fn engines_of(guest: &str) -> Vec<u64> {
     let of = |process: std::fs::DirEntry| {
-        let (line, program) = (std::fs::read(process.path().join("cmdline")).ok()?, process.path().join("exe"));
+        let line = std::fs::read(process.path().join("cmdline")).ok()?;
+        let program = process.path().join("exe");
         let in_memory = std::fs::read_link(&program).ok()?.to_string_lossy().starts_with("/memfd:lxc-attach");
         let is_outside =
             std::fs::read_link(process.path().join("ns/pid")).ok()? == std::fs::read_link("/proc/self/ns/pid").ok()?;

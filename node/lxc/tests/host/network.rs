@@ -147,11 +147,14 @@ async fn with_a_shared_hardware_address() {
         mac: "00:16:3e:01:02:03".parse().unwrap(),
         mtu: None,
     };
-    let (driver, mut neighbour, mut guest) = (bed.driver(), bed.guest(RootKind::Mapped), bed.guest(RootKind::Mapped));
+    let driver = bed.driver();
+    let mut neighbour = bed.guest(RootKind::Mapped);
+    let mut guest = bed.guest(RootKind::Mapped);
     neighbour.nics.push(nic(Attachment::Physical("up1".into())));
     launch(&driver, &neighbour).await;
     sh(&driver, neighbour.id, "busybox ip address add 192.0.2.2/24 dev eth5").await;
-    let (link, gateway) = ("up0".to_owned(), Gateway::Member);
+    let link = "up0".to_owned();
+    let gateway = Gateway::Member;
     let shared = Ipvlan { link, is_routed: true, ipv4_gateway: gateway, ipv6_gateway: gateway };
     let mut rival = bed.guest(RootKind::Mapped);
     let own = Ipvlan { is_routed: false, ..shared.clone() };

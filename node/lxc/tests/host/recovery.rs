@@ -140,7 +140,8 @@ async fn the_agent_may_be_killed_at_any_moment() {
     let spec = bed.guest(RootKind::Mapped);
     let mut random: u64 = std::env::var("HOST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("HOST_SEED={random} replays this run");
-    let (mut running, mut none) = (0, 0);
+    let mut running = 0;
+    let mut none = 0;
     for round in 0..25 {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "recovery::child_agent"])

@@ -37,7 +37,8 @@ async fn those_of_other_architectures_can_be_denied() {
     let boot = "::sysinit:/bin/sh -c '/bin/old; echo $? > /dev/code'\n::once:/bin/sleep 100000\n";
     std::fs::write(root.join("etc/inittab"), boot).unwrap();
     launch(&driver, &guest).await;
-    let (allowed, denied) = ("7\n7\nx86_64", "159\n159\nx86_64");
+    let allowed = "7\n7\nx86_64";
+    let denied = "159\n159\nx86_64";
     if codes(&driver, guest.id).await != allowed {
         driver.destroy(guest.id).await.unwrap();
         return basalt_facility::skip("lxc_host", "the kernel runs no 32-bit programs");
@@ -60,7 +61,8 @@ async fn those_of_other_architectures_can_be_denied() {
 /// Gives this thread, and all that it starts, a filter like `SystemCallFilter=` of the packaged unit.
 #[expect(unsafe_code, reason = "seccompiler also sets no_new_privs, under which AppArmor refuses to change profiles")]
 fn inherit_filter() {
-    let (rules, denied) = ([(libc::SYS_kexec_load, Vec::new())].into(), SeccompAction::Errno(1));
+    let rules = [(libc::SYS_kexec_load, Vec::new())].into();
+    let denied = SeccompAction::Errno(1);
     let filter = SeccompFilter::new(rules, SeccompAction::Allow, denied, TargetArch::x86_64).unwrap();
     let mut code = BpfProgram::try_from(filter).unwrap();
     let program = libc::sock_fprog { len: code.len().try_into().unwrap(), filter: code.as_mut_ptr().cast() };

@@ -39,7 +39,8 @@ impl MicroDriver {
 
     /// What the agent in a guest reports. Without an answer from it, its interfaces as the host sees them.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
-        let (agent, record) = (self.agent(id).await?, self.host.record(id)?);
+        let agent = self.agent(id).await?;
+        let record = self.host.record(id)?;
         if let Some(agent) = agent.filter(|_| !record.ignores_agent)
             && let Some(reported) = agent.report().await?
         {

@@ -33,7 +33,8 @@ fn refused(id: InstanceId, detail: String) -> Error {
 impl MicroDriver {
     /// Gives a running guest what it can take, each limit by itself. Returns why the rest failed.
     pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
-        let (id, vm) = (guest.id, guest.vm()?);
+        let id = guest.id;
+        let vm = guest.vm()?;
         let record = Record { ignores_agent: vm.ignores_agent, ..self.host.record(id)? };
         self.host.write_record(id, &record)?;
         let group = self.host.group(id);
@@ -75,7 +76,9 @@ impl MicroDriver {
 
     /// Asks the guest to use this many bytes, and waits until it does.
     async fn limit_memory(&self, id: InstanceId, memory: u64) -> Result<(), Error> {
-        let (monitor, mut least, mut since) = (self.host.monitor(id), u64::MAX, Instant::now());
+        let monitor = self.host.monitor(id);
+        let mut least = u64::MAX;
+        let mut since = Instant::now();
         monitor.notify(CHANGE, Request::Balloon { memory }).await?;
         loop {
             let status = monitor.status().await?;
@@ -98,7 +101,8 @@ impl MicroDriver {
 
     /// Lets programs in the guest call their host, or no longer.
     async fn change_access(&self, guest: &GuestSpec, record: &Record) -> Result<(), Error> {
-        let (id, share) = (guest.id, record.state.join("config"));
+        let id = guest.id;
+        let share = record.state.join("config");
         let access = Access::new(&Keys::of(id, &record.state)?, guest.has_api);
         if read_access(&share).is_none_or(|found| found == access) {
             return Ok(());

@@ -47,7 +47,7 @@ impl MicroDriver {
     async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
         let directory = self.host.directory(id);
         let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let found = process_of(&directory).map(|process| started(&directory, (start, &self.boot), process));
+        let found = process_of(&directory).map(|process| started(&directory, start, &self.boot, process));
         match (found, self.host.monitor(id).status().await.map(|status| status.stage)) {
             (Some(found), Err(_)) => return Ok(Some(found)),
             (Some(found), Ok(Stage::Running | Stage::Paused)) => last = Some(found),

@@ -71,7 +71,8 @@ pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
 
 /// Returns the exit code of the script, or `None` if the guest has run for too long without one.
 async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
-    let (mut begun, mut backoff) = (Instant::now(), Backoff::new(RETRY, MAX_RETRY));
+    let mut begun = Instant::now();
+    let mut backoff = Backoff::new(RETRY, MAX_RETRY);
     loop {
         let left = TIMEOUT.checked_sub(begun.elapsed())?;
         if host.monitor(id).status().await.is_ok_and(|status| status.stage != Stage::Running) {

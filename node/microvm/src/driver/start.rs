@@ -84,7 +84,8 @@ impl MicroDriver {
     }
 
     async fn write_stamp(&self, stamp: Stamp) -> Result<(), Error> {
-        let (id, directory) = (stamp.id, self.host.directory(stamp.id));
+        let id = stamp.id;
+        let directory = self.host.directory(stamp.id);
         let write = move || {
             DirBuilder::new()
                 .recursive(true)
@@ -97,10 +98,12 @@ impl MicroDriver {
 
     /// What a guest would boot with; the error says what is missing on this host.
     pub(super) async fn hardware(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
-        let (hardware, vm) = (Hardware::of(guest)?, guest.vm()?);
+        let hardware = Hardware::of(guest)?;
+        let vm = guest.vm()?;
         self.offer().await?;
         if hardware.memory > host::memory() {
-            let (wanted, all) = (hardware.memory >> 20, host::memory() >> 20);
+            let wanted = hardware.memory >> 20;
+            let all = host::memory() >> 20;
             return Err(Error::Host(format!("limits.memory is {wanted} MiB, and this host has {all} MiB")));
         }
         if vm.agent_cd.is_some() {
@@ -151,7 +154,8 @@ impl MicroDriver {
 
     /// Makes a VM, and lets it run if it boots. `last` is the start before.
     pub(super) async fn make(&self, guest: &GuestSpec, plan: Plan, last: Option<Started>) -> Result<(), Error> {
-        let (id, directory) = (guest.id, self.host.directory(guest.id));
+        let id = guest.id;
+        let directory = self.host.directory(guest.id);
         self.host.clean_up(id).await?;
         share::prepare(&*self.host.runner, guest, Vec::new()).await?;
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
@@ -174,16 +178,19 @@ impl MicroDriver {
         };
         self.carers.look_after(id, process, memory);
         directory
-            .write_run(Some(started(&directory, (guest.start, &self.boot), process)))
+            .write_run(Some(started(&directory, guest.start, &self.boot, process)))
             .map_err(step(id, "write the record"))?;
         self.discover(id, true).await.map(drop)
     }
 
     /// Starts the monitor of an empty VM.
     async fn launch(&self, guest: &GuestSpec, plan: &Plan) -> Result<(), Error> {
-        let (id, vm, directory) = (guest.id, guest.vm()?, self.host.directory(guest.id));
+        let id = guest.id;
+        let vm = guest.vm()?;
+        let directory = self.host.directory(guest.id);
         let groups = self.make_group(guest)?;
-        let (hardware, arrives) = (plan.hardware.clone(), !matches!(plan.source, Source::Kernel));
+        let hardware = plan.hardware.clone();
+        let arrives = !matches!(plan.source, Source::Kernel);
         let record = Record { hardware, state: vm.state.clone(), ignores_agent: vm.ignores_agent, arrives };
         self.host.write_record(id, &record)?;
         let config = plan.hardware.config(guest, directory.path())?;
@@ -213,7 +220,8 @@ impl MicroDriver {
 
     /// Gives an empty VM its guest, and its networks.
     async fn fill(&self, id: InstanceId, plan: &Plan) -> Result<Process, Error> {
-        let (monitor, runner) = (self.host.monitor(id), &*self.host.runner);
+        let monitor = self.host.monitor(id);
+        let runner = &*self.host.runner;
         // Its taps exist once it answers.
         monitor.ask::<serde::de::IgnoredAny>("start", Request::Status).await?;
         let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;

@@ -57,7 +57,8 @@ impl Carers {
             return;
         }
         all.retain(|_, carer| !carer.care.is_finished());
-        let (host, wakeups) = (Arc::clone(&self.host), self.wakeups.clone());
+        let host = Arc::clone(&self.host);
+        let wakeups = self.wakeups.clone();
         let care = spawn("care for a microVM", async move {
             let work = async { tokio::join!(listen(&host, &wakeups, id), catch_up(&host, id, process)) };
             // Neither arm loses anything: the guest is gone.

@@ -33,7 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// The address cannot be listened on.
 pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, shutdown: Shutdown) -> io::Result<()> {
-    let (udp, tcp) = (UdpSocket::bind(address).await?, TcpListener::bind(address).await?);
+    let udp = UdpSocket::bind(address).await?;
+    let tcp = TcpListener::bind(address).await?;
     tracing::info!(%address, "serving network zones to their peers");
     let connected: Connected = Arc::default();
     let mut connections = JoinSet::new();

@@ -43,7 +43,9 @@ fn state(records: usize) -> ClusterState {
         let name = RecordName::new(format!("r{number}")).unwrap();
         let entries = [("A", "192.0.2.9"), ("TXT", "some text that takes room"), ("MX", "10 mail")];
         let entries = entries.map(|(kind, value)| Entry { kind: kind.into(), ttl: 60, value: value.into() }).into();
-        let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(1));
+        let description = String::new();
+        let config = BTreeMap::new();
+        let generation = Generation(1);
         zone.records.insert(name.clone(), Record { name, description, config, entries, generation });
     }
     state.zones.insert(zone.name.clone(), zone);
@@ -187,7 +189,9 @@ fn records_can_be_read_back() {
     ];
     let entries = values.map(|(kind, value)| Entry { kind: kind.into(), ttl: 60, value: value.into() }).into();
     let name = RecordName::new("@").unwrap();
-    let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(1));
+    let description = String::new();
+    let config = BTreeMap::new();
+    let generation = Generation(1);
     zone.records.insert(name.clone(), Record { name, description, config, entries, generation });
     state.zones.insert(zone.name.clone(), zone);
     let zones = ZoneSet::of(&view(&state, 7), &Seen::new(), &mut Serials::default());

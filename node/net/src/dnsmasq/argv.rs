@@ -102,7 +102,8 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
 
 fn dhcp4(spec: &BridgeSpec) -> Vec<String> {
     let Some(net) = spec.ipv4.filter(|_| spec.ipv4_dhcp) else { return Vec::new() };
-    let (mask, expiry) = (net.netmask(), spec.ipv4_dhcp_expiry.as_secs());
+    let mask = net.netmask();
+    let expiry = spec.ipv4_dhcp_expiry.as_secs();
     let range = |(first, last): (Ipv4Addr, Ipv4Addr)| format!("--dhcp-range={first},{last},{mask},{expiry}");
     let mut args: Vec<String> = match spec.span {
         Some(_) => vec![format!("--dhcp-range={},static,{mask},{expiry}", net.network())],
@@ -153,20 +154,24 @@ fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
 
 /// The host addresses of the subnet; dnsmasq itself leaves out its own address.
 fn everyone(net: Ipv4Net) -> (Ipv4Addr, Ipv4Addr) {
-    let (network, broadcast) = (u32::from(net.network()), u32::from(net.broadcast()));
+    let network = u32::from(net.network());
+    let broadcast = u32::from(net.broadcast());
     (Ipv4Addr::from(network + 1), Ipv4Addr::from(broadcast - 1))
 }
 
 fn dhcp6(spec: &BridgeSpec) -> Vec<String> {
     let Some(net) = spec.ipv6.filter(|_| spec.ipv6_dhcp) else { return Vec::new() };
     let ranges = if spec.ipv6_dhcp_stateful && spec.span.is_some() {
-        let (prefix, expiry) = (net.prefix_len(), spec.ipv6_dhcp_expiry.as_secs());
+        let prefix = net.prefix_len();
+        let expiry = spec.ipv6_dhcp_expiry.as_secs();
         vec![format!("--dhcp-range={},static,{prefix},{expiry}", net.network())]
     } else if spec.ipv6_dhcp_stateful {
-        let (network, last) = (u128::from(net.network()), u128::from(net.broadcast()));
+        let network = u128::from(net.network());
+        let last = u128::from(net.broadcast());
         let whole = [(Ipv6Addr::from(network + 2), Ipv6Addr::from(last))];
         let ranges = if spec.ipv6_dhcp_ranges.is_empty() { &whole[..] } else { &spec.ipv6_dhcp_ranges };
-        let (prefix, expiry) = (net.prefix_len(), spec.ipv6_dhcp_expiry.as_secs());
+        let prefix = net.prefix_len();
+        let expiry = spec.ipv6_dhcp_expiry.as_secs();
         ranges.iter().map(|(first, last)| format!("--dhcp-range={first},{last},{prefix},{expiry}")).collect()
     } else {
         // With `static`, DHCPv6 gives only fixed addresses; all clients still choose their own too.
@@ -200,7 +205,10 @@ mod tests {
 
     fn text(spec: &BridgeSpec) -> String {
         let file = |name: &str| PathBuf::from("/s").join(name);
-        let (pid, leases, hosts, names) = (file("pid"), file("leases"), file("hosts"), file("names"));
+        let pid = file("pid");
+        let leases = file("leases");
+        let hosts = file("hosts");
+        let names = file("names");
         let lines = (!spec.dnsmasq.is_empty()).then(|| file("lines"));
         let [all_names, options, tags] = ["all", "options", "tags"].map(file);
         let files = Files { pid, leases, hosts, names, all_names, options, tags, lines };

@@ -27,7 +27,8 @@ impl Hosts {
         let mut assign = |ip: IpAddr| spec.can_assign(ip) && assigned.insert(ip);
         let held: BTreeMap<HwAddr, IpAddr> =
             held.iter().filter_map(|lease| Some((lease.mac?, lease.address))).collect();
-        let (mut leases, mut names) = (String::new(), String::new());
+        let mut leases = String::new();
+        let mut names = String::new();
         for lease in all {
             let ipv4 = lease.ipv4.map(IpAddr::V4).filter(|ip| assign(*ip));
             let ipv6 = lease.ipv6.map(IpAddr::V6).filter(|ip| assign(*ip));
@@ -186,7 +187,8 @@ mod tests {
             let dual = lease(1, None, Some("fd00:1::9"), name);
             Hosts::new(&spec(vec![dual, lease(2, Some("10.1.2.9"), None, name.map(|_| "db"))]), &[])
         };
-        let (before, now) = (named(Some("web")), named(None));
+        let before = named(Some("web"));
+        let now = named(None);
         assert_eq!((before.given_names(), now.given_names()), (BTreeSet::from(["db", "web"]), BTreeSet::new()));
         assert!(now.takes_names(&before.text()));
         assert!(!before.takes_names(&now.text()));

@@ -18,7 +18,8 @@ fn tag(index: usize, byte: u8) -> String {
 /// Returns the configuration file that sets the tags.
 pub(super) fn tags() -> String {
     let line = |index: usize, byte: u8| {
-        let (before, after) = ("*:".repeat(index), ":*".repeat(MAC_BYTES - 1 - index));
+        let before = "*:".repeat(index);
+        let after = ":*".repeat(MAC_BYTES - 1 - index);
         format!("dhcp-mac=set:{},{before}{byte:02x}{after}\n", tag(index, byte))
     };
     (0..MAC_BYTES).flat_map(|index| (0..=u8::MAX).map(move |byte| line(index, byte))).collect()

@@ -60,7 +60,8 @@ fn traffic_gets_a_chosen_address() {
 #[test]
 fn traffic_is_translated_before_or_after_other_tables() {
     let ipv6 = Some("fd00:1::1/64".parse().unwrap());
-    let (ipv4_nat_order, ipv6_nat_order) = (NatOrder::Before, NatOrder::After);
+    let ipv4_nat_order = NatOrder::Before;
+    let ipv6_nat_order = NatOrder::After;
     let text = ruleset(&BridgeSpec { ipv6, ipv6_nat: true, ipv4_nat_order, ipv6_nat_order, ..spec() }).unwrap();
     for (priority, rule) in [("srcnat - 5", "ip saddr 10.1.2.0/24 "), ("srcnat + 5", "ip6 saddr fd00:1::/64 ")] {
         let chain = format!("\t\ttype nat hook postrouting priority {priority}; policy accept;\n\t\t{rule}");

@@ -143,7 +143,8 @@ impl Packet<'_> {
             None => {}
         }
         let payload = &expression["payload"];
-        let (protocol, field) = (payload["protocol"].as_str()?, payload["field"].as_str()?);
+        let protocol = payload["protocol"].as_str()?;
+        let field = payload["field"].as_str()?;
         let family = if self.ipv4 { "ip" } else { "ip6" };
         if HEADERS.contains(&protocol) && protocol != self.protocol && protocol != family {
             return Some(Field::Absent);

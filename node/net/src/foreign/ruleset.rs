@@ -41,11 +41,14 @@ impl Ruleset {
     /// Adds a listing in nft's JSON format.
     pub(super) fn add(&mut self, listing: &Value) {
         for object in objects(listing) {
-            let (chain, rule) = (&object["chain"], &object["rule"]);
+            let chain = &object["chain"];
+            let rule = &object["rule"];
             if let (Some((family, table)), Some(name)) = (place(chain), chain["name"].as_str()) {
                 let table = format!("{family} {table}");
                 if let Some(hook) = chain["hook"].as_str() {
-                    let (chain, hook, drops) = (name.to_owned(), hook.to_owned(), chain["policy"] == "drop");
+                    let hook = hook.to_owned();
+                    let drops = chain["policy"] == "drop";
+                    let chain = name.to_owned();
                     self.bases.push(Base { table: table.clone(), chain, hook, drops });
                 }
                 self.tables.entry(table).or_default().entry(name.to_owned()).or_default();
@@ -60,7 +63,8 @@ impl Ruleset {
 
     /// Returns the tables that drop a packet for certain.
     pub(super) fn dropping(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
-        let (hook, ipv4) = (if packet.to.is_some() { "forward" } else { "input" }, packet.ipv4);
+        let hook = if packet.to.is_some() { "forward" } else { "input" };
+        let ipv4 = packet.ipv4;
         let sees = move |table: &str| {
             if ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
         };
@@ -103,7 +107,8 @@ fn objects(listing: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns the family and the table of a chain or a rule; `None` for ours, and for those that see no routed packets.
 fn place(object: &Value) -> Option<(&str, &str)> {
-    let (family, table) = (object["family"].as_str()?, object["table"].as_str()?);
+    let family = object["family"].as_str()?;
+    let table = object["table"].as_str()?;
     (!["bridge", "netdev", "arp"].contains(&family) && !table.starts_with("basalt_")).then_some((family, table))
 }
 

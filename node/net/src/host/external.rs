@@ -16,7 +16,8 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
     let wanted: Vec<String> = spec.external.iter().map(ToString::to_string).collect();
     release(state, Some(bridge), &wanted).await?;
     let before = state.read(ATTACHED)?.unwrap_or_default();
-    let (mut ports, mut done) = (Vec::new(), Ok(()));
+    let mut ports = Vec::new();
+    let mut done = Ok(());
     for (port, text) in spec.external.iter().zip(&wanted) {
         let known = port.vlan.is_none() || before.lines().any(|line| line == text);
         if known || find(&port.name).await?.is_none() {

@@ -115,7 +115,7 @@ impl Host {
     pub(super) async fn ensure_span(&self, state: &State, bridge: &Link, spec: &BridgeSpec) {
         let Some(span) = &spec.span else { return };
         let mut problems = Vec::new();
-        if let Err(error) = self.join(state, bridge, (spec, span), &mut problems).await {
+        if let Err(error) = self.join(state, bridge, spec, span, &mut problems).await {
             problems.push(format!("instances here cannot reach those on other members: {}", chain(&error)));
         }
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
@@ -151,7 +151,8 @@ impl Host {
         &self,
         state: &State,
         bridge: &Link,
-        (spec, span): (&BridgeSpec, &Span),
+        spec: &BridgeSpec,
+        span: &Span,
         problems: &mut Vec<String>,
     ) -> Result<(), Error> {
         let name = interface(span);
@@ -285,7 +286,8 @@ async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result
 fn too_narrow(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String> {
     let link = holder(links, local)?;
     let fits = link.mtu.saturating_sub(overhead(local));
-    let (bridge, name) = (&spec.name, &link.name);
+    let bridge = &spec.name;
+    let name = &link.name;
     (spec.mtu? > fits).then(|| {
         format!("the MTU of {name} is too low: raise it, or run `basalt network set {bridge} {BRIDGE_MTU}={fits}`")
     })
@@ -293,7 +295,8 @@ fn too_narrow(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String
 
 /// Returns the problem if the host also routes addresses of the subnet elsewhere. `routes` is its routing table.
 fn clash(spec: &BridgeSpec, routes: &str) -> Option<String> {
-    let (bridge, subnet) = (&spec.name, spec.ipv4?.trunc());
+    let bridge = &spec.name;
+    let subnet = spec.ipv4?.trunc();
     let mut others = host_routes(routes).filter(|(link, _)| *link != bridge.as_str());
     let (link, route) = others.find(|(_, route)| route.contains(&subnet) || subnet.contains(route))?;
     Some(format!(

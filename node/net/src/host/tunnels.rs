@@ -27,7 +27,8 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
         let ours = before.lines().any(|line| line == name.as_str());
         links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| ours && is_tunnel(link))
     };
-    let (mut ports, mut done) = (Vec::new(), Ok(()));
+    let mut ports = Vec::new();
+    let mut done = Ok(());
     // The hosts of a cluster have the same specification: those without the address are other ends, or uninvolved.
     for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(has)) {
         if is_free(name) {

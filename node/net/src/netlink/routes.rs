@@ -39,7 +39,8 @@ fn way_out(message: &RouteMessage) -> Option<(u32, u32)> {
     if !is_main || header.destination_prefix_length > 0 {
         return None;
     }
-    let (mut metric, mut link) = (0, None);
+    let mut metric = 0;
+    let mut link = None;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Priority(found) => metric = *found,

@@ -113,7 +113,8 @@ mod tests {
     fn every_setting_counts() {
         let vxlan = |id, port| Protocol::Vxlan { id, port, interface: None };
         let tunnel = |protocol, local: &str, remote: &str, ttl| {
-            let (local, remote) = (local.parse().ok(), remote.parse().unwrap());
+            let local = local.parse().ok();
+            let remote = remote.parse().unwrap();
             request(&IfName::new("lab-a").unwrap(), &Tunnel { protocol, local, remote, ttl }, None)
         };
         let all = [

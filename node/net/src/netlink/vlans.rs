@@ -35,7 +35,8 @@ fn filters(attribute: &LinkAttribute) -> bool {
 pub(crate) async fn set_vlans(port: u32, vlans: &Vlans) -> io::Result<()> {
     let mut message = LinkBridgeVlan::new(port);
     if let Some(vlan) = vlans.untagged {
-        let (first, plain) = (LinkBridgeVlan::new(port), BridgeVlanInfoFlags::empty());
+        let first = LinkBridgeVlan::new(port);
+        let plain = BridgeVlanInfoFlags::empty();
         let all = first.vlan_range_start(1, plain).vlan_range_end(LAST, plain).build();
         with(async |handle| handle.link().del(all).execute().await).await?;
         message = message.vlan(vlan, BridgeVlanInfoFlags::Pvid | BridgeVlanInfoFlags::Untagged);

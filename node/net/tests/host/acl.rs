@@ -171,10 +171,8 @@ fn every_action_in_both_directions() {
             serve(&network.outside, OUTSIDE, port);
         }
         serve(&network.guest, "fd83:7::11", 80);
-        let (into, from) = (
-            |network: &TestNetwork, port| attempt(&network.outside, GUEST, port),
-            |network: &TestNetwork, port| attempt(&network.guest, OUTSIDE, port),
-        );
+        let into = |network: &TestNetwork, port| attempt(&network.outside, GUEST, port);
+        let from = |network: &TestNetwork, port| attempt(&network.guest, OUTSIDE, port);
         assert_eq!(
             (into(&network, 80), from(&network, 80)),
             (Attempt::Connected, Attempt::Connected),

@@ -200,7 +200,8 @@ impl Guest {
     /// Requests an address by DHCP, sets it, and returns it.
     pub(crate) fn dhcp(&self, bed: &TestBed, hostname: &str) -> String {
         use std::os::unix::fs::PermissionsExt;
-        let (script, answer) = (bed.dir().join("udhcpc.sh"), bed.dir().join("answer"));
+        let script = bed.dir().join("udhcpc.sh");
+        let answer = bed.dir().join("answer");
         let text = format!(
             "#!/bin/sh\n[ \"$1\" = bound ] || exit 0\nip addr flush dev eth0\n\
              ip addr add $ip/24 dev eth0\nip route replace default via $router\necho $ip > {}\n",

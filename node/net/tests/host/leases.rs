@@ -49,7 +49,8 @@ fn guests_do_not_choose_their_names() {
         let host = bed.host();
         let all = vec![lease(MAC, None, "web"), lease(OTHER, None, "db.blue")];
         host.ensure_bridge(&with(all.clone())).await.unwrap();
-        let (web, other) = (Guest::new("vhost0", MAC), Guest::new("vhost1", OTHER));
+        let web = Guest::new("vhost0", MAC);
+        let other = Guest::new("vhost1", OTHER);
         let stranger = Guest::new("vhost2", HwAddr([2, 0, 0, 0, 0, 9]));
         for port in ["vhost0", "vhost1", "vhost2"] {
             host.ensure_port(&name("bas0"), &name(port), None).await.unwrap();
@@ -171,10 +172,12 @@ fn dhcpv6(mac: HwAddr, wanted: Ipv6Addr) -> Result<(), String> {
     let duid = [&[0, 3, 0, 1][..], &mac.0].concat();
     let client_id = [&[0, 1, 0, 10][..], &duid].concat();
     let address_wanted = [&[0, 3, 0, 12][..], &[0; 12]].concat();
-    let (elapsed, rapid_commit) = ([0, 8, 0, 2, 0, 0], [0, 14, 0, 0]);
+    let elapsed = [0, 8, 0, 2, 0, 0];
+    let rapid_commit = [0, 14, 0, 0];
     let solicit = [&[1, 1, 2, 3][..], &client_id, &address_wanted, &elapsed, &rapid_commit].concat();
     let all_servers = SocketAddrV6::new("ff02::1:2".parse().unwrap(), 547, 0, index);
-    let (deadline, mut last) = (Instant::now() + Duration::from_secs(15), "no answer".to_owned());
+    let deadline = Instant::now() + Duration::from_secs(15);
+    let mut last = "no answer".to_owned();
     while Instant::now() < deadline {
         // The interface has no address of its own in the first two seconds.
         let sent = socket.send_to(&solicit, all_servers);
@@ -198,7 +201,8 @@ fn a_fixed_ipv6_address_is_given_and_others_choose_theirs() {
         let fixed = StaticLease { ipv6: Some(wanted), ..lease(MAC, None, "web") };
         let spec = BridgeSpec { ipv6: "fd83:7::1/64".parse().ok(), ..with(vec![fixed]) };
         host.ensure_bridge(&spec).await.unwrap();
-        let (guest, other) = (Guest::new("vhost0", MAC), Guest::new("vhost1", OTHER));
+        let guest = Guest::new("vhost0", MAC);
+        let other = Guest::new("vhost1", OTHER);
         for (port, guest) in [("vhost0", &guest), ("vhost1", &other)] {
             host.ensure_port(&name("bas0"), &name(port), None).await.unwrap();
             guest.run("ip link set eth0 up");
@@ -228,7 +232,8 @@ fn a_fixed_ipv6_address_is_given_and_others_choose_theirs() {
 #[test]
 fn the_dnsmasq_of_a_moved_state_directory_is_replaced() {
     in_namespace(async || {
-        let (before, after) = (TestBed::new(), TestBed::new());
+        let before = TestBed::new();
+        let after = TestBed::new();
         before.host().ensure_bridge(&spec()).await.unwrap();
         let old = before.daemon("bas0").unwrap();
         fs::rename(before.dir().join("bas0"), after.dir().join("bas0")).unwrap();

@@ -88,7 +88,8 @@ fn an_interface_for_a_vlan_is_made_once() {
         }
         let bed = TestBed::new();
         let host = bed.host();
-        let (parent, link) = (name("eth7"), name("eth7.5"));
+        let parent = name("eth7");
+        let link = name("eth7.5");
         host.ensure_vlan(&link, &parent, 5).await.unwrap();
         assert!(out("ip -d link show eth7.5").contains("vlan protocol 802.1Q id 5"));
         let before = index("eth7.5");
@@ -143,7 +144,8 @@ fn tunnels_lead_to_bridges_of_other_hosts() {
             basalt_facility::skip(module_path!(), &format!("no VXLAN: {why}"));
             return;
         }
-        let (bed, other) = (TestBed::new(), neighbour());
+        let bed = TestBed::new();
+        let other = neighbour();
         let host = bed.host();
         let wanted = with_tunnel(vxlan(7, None), "192.0.2.1", "192.0.2.2");
         host.ensure_bridge(&wanted).await.unwrap();
@@ -183,7 +185,8 @@ fn a_group_connects_any_number_of_hosts() {
             basalt_facility::skip(module_path!(), &format!("no VXLAN: {why}"));
             return;
         }
-        let (bed, other) = (TestBed::new(), neighbour());
+        let bed = TestBed::new();
+        let other = neighbour();
         let host = bed.host();
         host.ensure_bridge(&with_tunnel(vxlan(7, Some("far")), "any", "239.0.0.1")).await.unwrap();
         ping_through(&other, "vxlan id 7 group 239.0.0.1 dstport 8472 dev eth0");
@@ -203,12 +206,14 @@ fn a_group_connects_any_number_of_hosts() {
 #[test]
 fn tunnels_with_gre_lead_to_one_host() {
     in_namespace(async || {
-        let (bed, other) = (TestBed::new(), neighbour());
+        let bed = TestBed::new();
+        let other = neighbour();
         if let Err(why) = try_out("ip link add probe type gretap local 192.0.2.1 remote 192.0.2.9") {
             basalt_facility::skip(module_path!(), &format!("no GRE: {why}"));
             return;
         }
-        let (host, wanted) = (bed.host(), with_tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.2"));
+        let host = bed.host();
+        let wanted = with_tunnel(Protocol::Gre, "192.0.2.1", "192.0.2.2");
         host.ensure_bridge(&wanted).await.unwrap();
         ping_through(&other, "gretap local 192.0.2.2 remote 192.0.2.1");
         let before = index("bas0-a");
@@ -222,7 +227,9 @@ fn tunnels_with_gre_lead_to_one_host() {
 #[test]
 fn the_nat_of_a_bridge_comes_before_or_after_that_of_the_host() {
     in_namespace(async || {
-        let (bed, other, guest) = (TestBed::new(), neighbour(), Guest::new("vhost0", HwAddr([2, 0, 0, 0, 0, 8])));
+        let bed = TestBed::new();
+        let other = neighbour();
+        let guest = Guest::new("vhost0", HwAddr([2, 0, 0, 0, 0, 8]));
         let host = bed.host();
         out("ip addr add 192.0.2.5/24 dev far");
         let load_own = || {

@@ -43,7 +43,8 @@ fn speed(from: &Guest, to: &Guest) -> u64 {
     let listener = to.inside(move || TcpListener::bind(address).unwrap());
     let counted = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
-        let (mut count, mut buffer) = (0, vec![0; 1 << 16]);
+        let mut count = 0;
+        let mut buffer = vec![0; 1 << 16];
         while let Ok(n @ 1..) = stream.read(&mut buffer) {
             count += n as u64;
         }
@@ -51,7 +52,8 @@ fn speed(from: &Guest, to: &Guest) -> u64 {
     });
     let mut stream = from.inside(move || TcpStream::connect(address).unwrap());
     stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
-    let (begun, block) = (Instant::now(), vec![0; 1 << 14]);
+    let begun = Instant::now();
+    let block = vec![0; 1 << 14];
     let mut sent = 0;
     while begun.elapsed() < Duration::from_secs(3) && sent < 64 << 20 {
         // A write that times out means that the limit applies.
@@ -131,7 +133,8 @@ fn guests_cannot_spoof_addresses() {
         };
         one.run("ip addr add 10.83.7.99/24 dev eth0");
         one.run("ip addr add fd83:7::99/64 dev eth0 nodad");
-        let (two4, two6) = ("10.83.7.12", "fd83:7::12");
+        let two4 = "10.83.7.12";
+        let two6 = "fd83:7::12";
         assert!(pings("10.83.7.99", two4) && pings("fd83:7::99", two6), "no filter yet");
 
         let source = |mac, v4: bool, v6: bool| Source {
@@ -191,13 +194,15 @@ out.setsockopt(s.IPPROTO_IPV6, s.IPV6_UNICAST_HOPS, 255)
 out.setsockopt(s.IPPROTO_IPV6, s.IPV6_DSTOPTS, bytes([0, 3, 30, 28, 0, 0, 0, 0, 254, 128] + [0] * 16) + mac)
 out.sendto(bytes([136, 0, 0, 0, 32, 0, 0, 0]) + s.inet_pton(s.AF_INET6, 'fd83:7::12') + bytes([2, 1]) + mac, ('fd83:7::1', 0))";
     in_namespace(async || {
-        let (bed, script) = (TestBed::new(), tempfile::NamedTempFile::new().unwrap());
+        let bed = TestBed::new();
+        let script = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&script, ADVERTISE).unwrap();
         let (host, one, two) = pair(&bed).await;
         let client = two.inside(|| UdpSocket::bind("0.0.0.0:68").unwrap());
         client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let server = one.inside(|| UdpSocket::bind("0.0.0.0:67").unwrap());
-        let (ipv4, ipv6) = (Some(vec!["10.83.7.11".parse().unwrap()]), Some(vec!["fd83:7::11".parse().unwrap()]));
+        let ipv4 = Some(vec!["10.83.7.11".parse().unwrap()]);
+        let ipv6 = Some(vec!["fd83:7::11".parse().unwrap()]);
         let filter = Source { mac: Some(ONE), ipv4, ipv6, routes: Vec::new(), serves_dhcp: false };
         out("busybox ping -c 1 -W 10 fd83:7::12");
         for source in [Some(filter), None] {
@@ -237,9 +242,11 @@ out = s.socket(s.AF_INET6, s.SOCK_RAW, s.IPPROTO_ICMPV6)
 out.setsockopt(s.IPPROTO_IPV6, s.IPV6_MULTICAST_HOPS, 255)
 out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nametoindex('eth0')))";
     in_namespace(async || {
-        let (bed, script) = (TestBed::new(), tempfile::NamedTempFile::new().unwrap());
+        let bed = TestBed::new();
+        let script = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&script, ADVERTISE).unwrap();
-        let (host, guest) = (bed.host(), Guest::new("v1", ONE));
+        let host = bed.host();
+        let guest = Guest::new("v1", ONE);
         out("ip link set v1 up");
         out("ip addr add fd83:8::1/64 dev v1 nodad");
         guest.run("ip link set eth0 up");
@@ -249,7 +256,8 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         let receiver = UdpSocket::bind("[::]:5001").unwrap();
         receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let sender = |address: &'static str| guest.inside(move || UdpSocket::bind((address, 0)).unwrap());
-        let (own, forged) = (sender("fd83:8::2"), sender("fd83:9::2"));
+        let own = sender("fd83:8::2");
+        let forged = sender("fd83:9::2");
         let send = |from: &UdpSocket, bytes: usize| from.send_to(&vec![0; bytes], "[fd83:8::1]:5001").unwrap();
         let receive = || receiver.recv(&mut [0; 8]).unwrap();
         for (unbridged, forges, routes) in
@@ -281,7 +289,8 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
 fn a_port_is_in_its_own_vlans_only() {
     in_namespace(async || {
         let bed = TestBed::new();
-        let (host, _guest) = (bed.host(), Guest::new("v1", ONE));
+        let host = bed.host();
+        let _guest = Guest::new("v1", ONE);
         let vlans = Vlans { untagged: Some(5), tagged: [10, 12].into() };
         out("ip link add br7 type bridge");
         let plain = host.attach_with_vlans(&name("br7"), &name("v1"), &vlans).await;

@@ -27,7 +27,8 @@ impl Host {
         if self.sought.contains(id) {
             return Err(Error::NoAgent { id });
         }
-        let (record, directory) = (self.vm_record(id)?, self.directory(id));
+        let record = self.vm_record(id)?;
+        let directory = self.directory(id);
         let transport = if vsock::has_program(directory.path()) {
             Transport::Program(vsock::guest(directory.path()))
         } else {

@@ -62,7 +62,8 @@ pub(super) struct Sought(Mutex<BTreeMap<InstanceId, Weak<()>>>);
 impl Sought {
     /// Adds a guest, until what is returned is dropped.
     fn add(&self, id: InstanceId) -> Arc<()> {
-        let (held, mut guests) = (Arc::new(()), self.lock());
+        let held = Arc::new(());
+        let mut guests = self.lock();
         guests.retain(|_, held| held.strong_count() > 0);
         guests.insert(id, Arc::downgrade(&held));
         held
@@ -101,7 +102,9 @@ pub(super) async fn keep(host: &Host, id: InstanceId) {
 
 async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Duration) {
     let begun = Instant::now();
-    let (mut held, mut writes, mut missed_after) = (None, 0, MISSED_AFTER);
+    let mut held = None;
+    let mut writes = 0;
+    let mut missed_after = MISSED_AFTER;
     loop {
         if device != Device::Unknown {
             held.get_or_insert_with(|| host.sought.add(id));
@@ -188,7 +191,8 @@ async fn runs(host: &Host, id: InstanceId) -> bool {
 
 /// Gives the guest another vsock device, as soon as it releases the old one.
 async fn replace(host: &Host, id: InstanceId) {
-    let (mut backoff, mut unserved) = (Backoff::new(RETRY, MAX_RETRY), 0);
+    let mut backoff = Backoff::new(RETRY, MAX_RETRY);
+    let mut unserved = 0;
     while let Err(error) = try_to_replace(host, id).await {
         tracing::trace!(instance = %id, error = chain(&error), "the guest has not released its vsock device yet");
         unserved = if error.is_unserved() { unserved + 1 } else { 0 };
@@ -224,8 +228,12 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
 /// Starts the program once more: it ends when its device is taken out after it has failed.
 async fn start_program(host: &Host, id: InstanceId) -> Result<(), BoxError> {
     let Vsock::Program(program) = Vsock::of_host() else { return Ok(()) };
-    let (directory, groups, record) = (host.directory(id), host.group(id).create()?, host.vm_record(id)?);
-    let (directory, user, id) = (directory.path(), user(id), record.vsock_id);
+    let directory = host.directory(id);
+    let groups = host.group(id).create()?;
+    let record = host.vm_record(id)?;
+    let directory = directory.path();
+    let user = user(id);
+    let id = record.vsock_id;
     Ok(Backend { program: &program, directory, groups: &groups, user, id }.start(&*host.runner).await?)
 }
 

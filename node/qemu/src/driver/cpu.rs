@@ -54,7 +54,8 @@ impl QemuDriver {
         guest: &GuestSpec,
         before: Option<Processor>,
     ) -> Result<(Option<Processor>, Option<CpuModel>), Error> {
-        let (vm, host) = (guest.vm()?, self.cpu().await?);
+        let vm = guest.vm()?;
+        let host = self.cpu().await?;
         let own = Processor::at_next_start(before, host.as_ref().map(|host| host.processor.clone()));
         let (Some(host), Some(qemu), Some(first)) = (host, probe::qemu(), own.clone()) else { return Ok((own, None)) };
         let own = host.record(first, vm);
@@ -74,7 +75,7 @@ impl QemuDriver {
             let model = baseline.model.as_deref().unwrap_or(HOST);
             defined = Some(self.expander(&qemu).features(model, &flags).await.map_err(refuse)?);
         }
-        let cpu = host.at_boot(&own, (vm, hardware::memory(guest)), defined.as_ref()).map_err(refuse)?;
+        let cpu = host.at_boot(&own, vm, hardware::memory(guest), defined.as_ref()).map_err(refuse)?;
         let cpu = host.consistent(self.expander(&qemu), HOST, cpu).await.map_err(no_answer)?;
         Ok((Some(own), Some(cpu)))
     }

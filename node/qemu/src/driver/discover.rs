@@ -71,11 +71,11 @@ impl QemuDriver {
                 }
                 Ok(_) => {
                     tracing::info!(instance = %id, start, pid = process.pid, "adopted a guest after an interrupted start");
-                    settled.last = Some(started(&directory, (start, &self.boot), process));
+                    settled.last = Some(started(&directory, start, &self.boot, process));
                 }
                 Err(error) => {
                     tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
-                    return Ok(Run { last: Some(started(&directory, (start, &self.boot), process)), starting });
+                    return Ok(Run { last: Some(started(&directory, start, &self.boot, process)), starting });
                 }
             }
         } else {

@@ -73,8 +73,9 @@ impl Listeners {
             return;
         }
         tasks.retain(|_, (_, task)| !task.is_finished());
-        let (host, wakeups) = (Arc::clone(&self.host), self.wakeups.clone());
-        let listening = async move { listen(&host, &wakeups, (id, process), since).await };
+        let host = Arc::clone(&self.host);
+        let wakeups = self.wakeups.clone();
+        let listening = async move { listen(&host, &wakeups, id, process, since).await };
         tasks.insert(id, (process, spawn("qemu events", listening)));
     }
 }
@@ -82,7 +83,8 @@ impl Listeners {
 async fn listen(
     host: &Arc<Host>,
     wakeups: &mpsc::Sender<Event>,
-    (id, process): (InstanceId, Process),
+    id: InstanceId,
+    process: Process,
     mut since: EventsSince,
 ) {
     while process.alive() {
@@ -206,7 +208,8 @@ mod tests {
             let (stream, _) = listener.accept().await.unwrap();
             let mut stream = BufReader::new(stream);
             stream.write_all(b"{\"QMP\": {}}\r\n").await.unwrap();
-            let (mut removed, mut line) = (Vec::new(), String::new());
+            let mut removed = Vec::new();
+            let mut line = String::new();
             while stream.read_line(&mut line).await.unwrap() > 0 {
                 let message: serde_json::Value = serde_json::from_str(&line).unwrap();
                 let answer = match message["execute"].as_str() {

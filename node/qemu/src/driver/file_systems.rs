@@ -73,10 +73,12 @@ impl QemuDriver {
         &self,
         guest: &GuestSpec,
         record: &VmRecord,
-        (wanted, unknown): (&[Device], &BTreeSet<&str>),
+        wanted: &[Device],
+        unknown: &BTreeSet<&str>,
     ) -> Vec<FileSystem> {
         let plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let (held, wanted) = (directories(plugged.map(|held| &held.device)), directories(wanted.iter()));
+        let held = directories(plugged.map(|held| &held.device));
+        let wanted = directories(wanted.iter());
         if held.is_empty() && wanted.is_empty() {
             return wanted;
         }

@@ -29,7 +29,8 @@ const RETRY: Duration = Duration::from_secs(1);
 impl QemuDriver {
     /// Listens where the program for a guest's vsock passes on its calls.
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
-        let (directory, user) = (self.directory(id), hardware::user(id));
+        let directory = self.directory(id);
+        let user = hardware::user(id);
         let opened = self.sockets.open(id, directory.path(), &vsock::host(directory.path(), HOST_PORT), [user; 2]);
         opened.map_err(step(id, "create the socket of the guest API"))
     }
@@ -111,7 +112,8 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
             return;
         }
     };
-    let (mut known, mut places) = (BTreeMap::new(), BTreeMap::<InstanceId, Arc<Semaphore>>::new());
+    let mut known = BTreeMap::new();
+    let mut places = BTreeMap::<InstanceId, Arc<Semaphore>>::new();
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,

@@ -63,7 +63,9 @@ impl QemuDriver {
 
 /// Switches a VM to `chain`. The caller holds the lock of its layers.
 pub(super) async fn follow(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Result<Followed, BoxError> {
-    let (layers, cache, open) = (chain.layers(), drive.cache(), remove_unused(qmp).await?);
+    let layers = chain.layers();
+    let cache = drive.cache();
+    let open = remove_unused(qmp).await?;
     let written = layers.iter().rposition(|layer| open.contains(&layer.top_name()));
     let written = written.ok_or("the VM writes to none of the layers of its root disk: restart it")?;
     let has_top = written == chain.lower.len();

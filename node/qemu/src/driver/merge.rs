@@ -68,7 +68,8 @@ mod tests {
     fn memory_is_private_on_request_unless_something_needs_to_share_it() {
         use crate::hardware::{Device, FileSystem};
 
-        let (plain, none) = (Vm { private_memory: true, ..Vm::default() }, Devices::at_start(Vec::new()));
+        let plain = Vm { private_memory: true, ..Vm::default() };
+        let none = Devices::at_start(Vec::new());
         assert!(can_be_private(&plain, &none, &Vsock::Kernel, "0\n"));
         let directory = FileSystem { name: "data".into(), source: "/srv".into(), path: "/srv".into(), readonly: false };
         assert!(!can_be_private(

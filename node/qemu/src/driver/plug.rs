@@ -56,7 +56,9 @@ impl QemuDriver {
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
         }
-        let (mut wanted, mut unknown, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut unknown = BTreeSet::new();
+        let mut errors = Vec::new();
         let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
         for (name, device) in Device::each(guest, revision) {
             let checked = async {
@@ -75,10 +77,12 @@ impl QemuDriver {
         self.follow_growth(id, &record, &wanted).await.map_err(|why| failed(chain(&*why)))?;
         let tpm = guest.vm()?.tpm.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.tpm_waits(tpm)).map(failed));
-        let directories = self.leave_directories(guest, &record, (&wanted, &unknown)).await;
+        let directories = self.leave_directories(guest, &record, &wanted, &unknown).await;
         let groups =
             if directories.is_empty() { Vec::new() } else { self.group(id).create().map_err(step(id, CHANGE))? };
-        let (runner, directory, owner) = (&*self.host.runner, self.directory(id), hardware::owner(guest, &wanted));
+        let runner = &*self.host.runner;
+        let directory = self.directory(id);
+        let owner = hardware::owner(guest, &wanted);
         let changed = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.qmp(id).await.map_err(qmp_error(id, CHANGE))?;
@@ -219,7 +223,8 @@ impl Slots<'_> {
     async fn restore(&mut self, gone: &[&Plugged]) {
         for held in gone {
             if let Err(error) = self.plug(&held.device).await {
-                let (device, error) = (held.device.name(), chain(&*error));
+                let device = held.device.name();
+                let error = chain(&*error);
                 tracing::error!(device, error, "cannot restore a device of the running VM");
             }
         }
@@ -290,7 +295,9 @@ impl Slots<'_> {
                 self.qmp.add_disk(&file, |filename| drive.node(filename)).await?;
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
-                let (directory, port, readonly) = (self.directory.path(), new.place, *readonly);
+                let directory = self.directory.path();
+                let port = new.place;
+                let readonly = *readonly;
                 let user = self.owner.user;
                 let server = Server { directory, groups: &self.groups, user, port, source, readonly };
                 server.start(self.runner).await?;

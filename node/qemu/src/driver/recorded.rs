@@ -60,7 +60,9 @@ impl QemuDriver {
             true => Headroom { processors, memory: 0 },
             false => Headroom::at_start(processors, hardware::memory(guest), address_bits),
         });
-        let (tpm, watchdog, merges_memory) = (vm.tpm.clone(), vm.watchdog, vm.merges_memory);
+        let tpm = vm.tpm.clone();
+        let watchdog = vm.watchdog;
+        let merges_memory = vm.merges_memory;
         let queues = Some(vm.processors);
         let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.revision >= 2;
         let overcommit = fs::read_to_string(merge::OVERCOMMIT).unwrap_or_default();

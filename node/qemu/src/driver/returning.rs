@@ -20,7 +20,8 @@ pub(super) struct Returning(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
 
 impl Returning {
     pub(super) fn expect(&self, id: InstanceId, process: Process) {
-        let (now, mut guests) = (Instant::now(), self.lock());
+        let now = Instant::now();
+        let mut guests = self.lock();
         guests.retain(|_, (_, deadline)| *deadline > now);
         guests.insert(id, (process, now + TIMEOUT));
     }
@@ -57,7 +58,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_only_for_an_agent_that_is_expected() {
-        let (returning, id) = (Returning::default(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let returning = Returning::default();
+        let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         let process = Process::find(std::process::id()).unwrap();
         // Returns the number of calls to an agent that answers the one with this number.
         let calls = async |answers: u32| {

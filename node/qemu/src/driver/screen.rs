@@ -128,7 +128,8 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(stream);
         stream.write_all(b"{\"QMP\": {}}\r\n").await.unwrap();
-        let (mut asked, mut line) = (Vec::new(), String::new());
+        let mut asked = Vec::new();
+        let mut line = String::new();
         while stream.read_line(&mut line).await.unwrap() > 0 {
             let message: Value = serde_json::from_str(&line).unwrap();
             line.clear();

@@ -164,7 +164,8 @@ impl QemuDriver {
             return self.make(guest, &self.hardware_at_start(guest).await?, seen.last).await;
         };
         // It begins as it was. What has changed since then applies to it once it runs, as to any running guest.
-        let (directory, stamp) = (self.directory(id), Stamp { generation: Generation::default(), ..stamp });
+        let directory = self.directory(id);
+        let stamp = Stamp { generation: Generation::default(), ..stamp };
         let written = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
         written
             .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
@@ -180,7 +181,9 @@ impl QemuDriver {
         hardware: &Hardware,
         last: Option<Started>,
     ) -> Result<(), Error> {
-        let (id, directory, vsock) = (guest.id, self.directory(guest.id), Vsock::of_host());
+        let id = guest.id;
+        let directory = self.directory(guest.id);
+        let vsock = Vsock::of_host();
         let _layers = self.layer_locks.lock(id).await;
         let (command, nodes) = self.command(guest, hardware, &vsock).await?;
         let record = VmRecord {
@@ -192,7 +195,7 @@ impl QemuDriver {
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
         directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let launched = async {
-            let launch = self.launch(guest, (&hardware.devices, &record), &vsock, command);
+            let launch = self.launch(guest, &hardware.devices, &record, &vsock, command);
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
             self.record(guest, hardware, &mut qmp).await?;
             if let Some(directory) = &hardware.memory {
@@ -215,7 +218,7 @@ impl QemuDriver {
                 return Err(error);
             }
         };
-        let last = started(&directory, (guest.start, &self.boot), process);
+        let last = started(&directory, guest.start, &self.boot, process);
         let since = match (hardware.arrives, &hardware.memory) {
             (_, Some(_)) => EventsSince::Save,
             // It has no vsock yet, which looks like a reboot.
@@ -243,7 +246,8 @@ impl QemuDriver {
         hardware: &Hardware,
         vsock: &Vsock,
     ) -> Result<(Vec<String>, Vec<u32>), Error> {
-        let (id, vm) = (guest.id, guest.vm()?);
+        let id = guest.id;
+        let vm = guest.vm()?;
         let directory = self.directory(id);
         let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
         if directory.path().as_os_str().len() + LONGEST_SOCKET.len() > SOCKET_PATH {
@@ -295,7 +299,8 @@ impl QemuDriver {
     async fn launch(
         &self,
         guest: &GuestSpec,
-        (devices, record): (&Devices, &VmRecord),
+        devices: &Devices,
+        record: &VmRecord,
         vsock: &Vsock,
         command: Vec<String>,
     ) -> Result<(Qmp, Process), Error> {
@@ -322,18 +327,23 @@ impl QemuDriver {
             .map_err(step(id, "keep the previous log"))?;
         self.take_hardware(guest, devices).await?;
         if let Vsock::Program(program) = vsock {
-            let (user, vsock_id) = (hardware::user(id), guest.vm()?.vsock_id);
+            let user = hardware::user(id);
+            let vsock_id = guest.vm()?.vsock_id;
             let backend = Backend { program, directory: directory.path(), groups: &groups, user, id: vsock_id };
             backend.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
             self.open_calls(id)?;
         }
         if devices.tpm.is_some() {
-            let (directory, state, user) = (directory.path(), guest.vm()?.state.as_path(), hardware::user(id));
+            let directory = directory.path();
+            let state = guest.vm()?.state.as_path();
+            let user = hardware::user(id);
             let tpm = Tpm { directory, state, groups: &groups, user };
             tpm.start(&*self.host.runner).await.map_err(command_error(id, "start its TPM"))?;
         }
         for (port, FileSystem { source, readonly, .. }) in devices.file_systems() {
-            let (directory, user, readonly) = (directory.path(), hardware::user(id), *readonly);
+            let directory = directory.path();
+            let user = hardware::user(id);
+            let readonly = *readonly;
             let server = Server { directory, groups: &groups, user, port, source, readonly };
             server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
@@ -408,7 +418,8 @@ fn check_memory_of(guest: &GuestSpec) -> Result<(), Error> {
 }
 
 fn check_memory(wanted: u64, host: u64, least: u64) -> Result<(), Error> {
-    let (megabytes, all) = (wanted >> 20, host >> 20);
+    let megabytes = wanted >> 20;
+    let all = host >> 20;
     let wrong = if wanted < least {
         format!("the firmware needs at least {} MiB", least >> 20)
     } else if wanted > host {

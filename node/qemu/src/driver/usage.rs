@@ -86,7 +86,10 @@ mod tests {
 
     #[test]
     fn the_host_sees_what_a_vm_does() {
-        let (name, medium, limits, io) = ("data".to_owned(), Medium::Disk, DiskLimits::default(), DiskIo::default());
+        let name = "data".to_owned();
+        let medium = Medium::Disk;
+        let limits = DiskLimits::default();
+        let io = DiskIo::default();
         let path = "/x".into();
         let drive = Drive { name, path, readonly: false, block: true, direct: true, size: 1, medium, limits, io };
         let devices = Devices::at_start(vec![Device::Drive(drive)]);

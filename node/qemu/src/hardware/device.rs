@@ -259,7 +259,8 @@ impl Plugged {
         match &self.device {
             Device::Interface(interface) => {
                 let vhost = if setup.vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
-                let (id, name) = (self.backend(), &interface.host_name);
+                let id = self.backend();
+                let name = &interface.host_name;
                 let queues = match interface.more_queues {
                     0 => String::new(),
                     more => format!(",queues={}", more + 1),

@@ -102,8 +102,12 @@ impl Drive {
 
     /// The CD with the agent of a VM whose state is in this directory. Its image is written just before QEMU opens it.
     pub(super) fn with_agent(name: &str, state: &Path) -> Self {
-        let (name, path, size) = (name.to_owned(), cd::image(state), cd::SIZE);
-        let (medium, limits, io) = (Medium::Cd, DiskLimits::default(), DiskIo::default());
+        let name = name.to_owned();
+        let path = cd::image(state);
+        let size = cd::SIZE;
+        let medium = Medium::Cd;
+        let limits = DiskLimits::default();
+        let io = DiskIo::default();
         Drive { name, path, readonly: true, block: false, direct: false, size, medium, limits, io }
     }
 

@@ -79,10 +79,12 @@ impl HostCpu {
     pub(crate) fn at_boot(
         &self,
         own: &Processor,
-        (vm, memory): (&Vm, u64),
+        vm: &Vm,
+        memory: u64,
         defined: Option<&Features>,
     ) -> Result<CpuModel, String> {
-        let (flags, common) = (&vm.cpu_baseline.flags, vm.cpu_baseline.common.as_ref());
+        let flags = &vm.cpu_baseline.flags;
+        let common = vm.cpu_baseline.common.as_ref();
         let asked = |name: &str| flags.iter().find(|(flag, _)| letters(flag) == letters(name)).map(|(_, on)| *on);
         let is_kept = |name: &&String| {
             let is_defined = defined.is_none_or(|defined| defined.get(*name) == Some(&true));

@@ -37,7 +37,8 @@ pub(crate) struct Interface {
 impl Interface {
     pub(crate) fn of(nic: &Nic) -> Result<Self, Error> {
         let Tap { host_name, mtu, bridge, registration, vlans } = Tap::of(nic)?;
-        let (name, mac) = (nic.device.clone(), nic.mac);
+        let name = nic.device.clone();
+        let mac = nic.mac;
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, vlans, bus: NicBus::Virtio, more_queues: 0 })
     }
 
@@ -73,7 +74,8 @@ impl Interface {
 
     /// The device that the guest sees, in this place, without its names.
     pub(super) fn frontend(&self, place: usize) -> Value {
-        let (mac, port) = (self.mac.to_string(), format!("port{place}"));
+        let mac = self.mac.to_string();
+        let port = format!("port{place}");
         let card = |driver: &str| json!({ "driver": driver, "bus": port, "mac": mac, "romfile": "" });
         match self.bus {
             NicBus::Virtio => self.tuned(card("virtio-net-pci")),

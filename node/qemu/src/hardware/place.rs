@@ -211,7 +211,8 @@ impl Devices {
         let Some(Plugged { device, .. }) = self.plugged.iter().find(|held| !self.has_place(held)) else {
             return Ok(());
         };
-        let (name, most) = (device.name(), possible(device).count());
+        let name = device.name();
+        let most = possible(device).count();
         Err(Error::Unsupported(format!(
             "device {name}: a VM has at most {most} devices on this bus: choose another one"
         )))

@@ -68,7 +68,8 @@ impl Processor {
         };
         let number = |key: &str| value(key).parse::<u32>().ok();
         let model = || {
-            let (family, stepping) = (number("cpu family")?, number("stepping")?);
+            let family = number("cpu family")?;
+            let stepping = number("stepping")?;
             Some(Model { family, number: number("model")?, stepping, name: value("model name") })
         };
         Processor {

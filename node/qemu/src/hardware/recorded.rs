@@ -78,7 +78,8 @@ impl Recorded {
 
     /// Writes the record, unless it is there already. Blocks.
     pub(crate) fn write(&self, state: &Path) -> io::Result<()> {
-        let (path, text) = (state.join(VM_HARDWARE), serde_json::to_vec(self)?);
+        let path = state.join(VM_HARDWARE);
+        let text = serde_json::to_vec(self)?;
         if fs::read(&path).is_ok_and(|found| found == text) {
             return Ok(());
         }

@@ -66,14 +66,22 @@ mod tests {
     use super::*;
 
     fn drive(name: &str, path: &str, size: u64) -> Device {
-        let (medium, limits, io) = (Medium::Cd, DiskLimits::default(), DiskIo::default());
-        let (name, path, readonly, block) = (name.to_owned(), path.into(), true, false);
+        let medium = Medium::Cd;
+        let limits = DiskLimits::default();
+        let io = DiskIo::default();
+        let name = name.to_owned();
+        let path = path.into();
+        let readonly = true;
+        let block = false;
         Device::Drive(Drive { name, path, readonly, block, direct: false, size, medium, limits, io })
     }
 
     fn interface(name: &str, host_name: &str, mac: u8) -> Device {
         let mac = format!("00:16:3e:00:00:0{mac}").parse().unwrap();
-        let (name, host_name, bridge, registration) = (name.to_owned(), host_name.to_owned(), None, Vec::new());
+        let name = name.to_owned();
+        let host_name = host_name.to_owned();
+        let bridge = None;
+        let registration = Vec::new();
         Device::Interface(Interface {
             name,
             host_name,

@@ -33,7 +33,10 @@ fn nic(attachment: Attachment) -> Nic {
 /// A disk in an image.
 fn drive(name: &str) -> Device {
     let path = format!("/pool/{name}").into();
-    let (name, medium, limits, io) = (name.into(), Medium::Disk, DiskLimits::default(), DiskIo::default());
+    let name = name.into();
+    let medium = Medium::Disk;
+    let limits = DiskLimits::default();
+    let io = DiskIo::default();
     Device::Drive(Drive { name, path, readonly: false, block: false, direct: false, size: 1, medium, limits, io })
 }
 

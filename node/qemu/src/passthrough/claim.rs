@@ -45,7 +45,8 @@ impl Claims {
             None => Claim { owner: owner.id, name: owner.name.clone(), functions: Vec::new(), usb: None },
         };
         change(&mut claim);
-        let (path, next) = (self.0.join(key), self.0.join(format!(".{}", owner.id)));
+        let path = self.0.join(key);
+        let next = self.0.join(format!(".{}", owner.id));
         let written = fs::create_dir_all(&self.0).and_then(|()| fs::write(&next, serde_json::to_vec(&claim)?));
         written.map_err(failed)?;
         if present.is_some() {

@@ -104,7 +104,8 @@ mod tests {
             }
         }
         let find = |serial: Option<&str>, required| {
-            let (vendor, serial) = ("046D".parse().ok(), serial.map(str::to_owned));
+            let vendor = "046D".parse().ok();
+            let serial = serial.map(str::to_owned);
             let filter = UsbFilter { vendor, serial, required, ..UsbFilter::default() };
             UsbDevice::find(sysfs.path(), "key", &filter).map(|found| found.map(|device| device.file()))
         };

@@ -132,8 +132,10 @@ impl RunningCommand {
     }
 
     async fn communicate(&mut self, input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<(Vec<u8>, ExitStatus, String)> {
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let (out, err) = (self.child.stdout.take(), self.child.stderr.take());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
+        let out = self.child.stdout.take();
+        let err = self.child.stderr.take();
         let status = {
             let pump = async { tokio::try_join!(feed(input), read_all(out, &mut stdout), read_tail(err, &mut stderr)) };
             let mut pump = std::pin::pin!(pump);

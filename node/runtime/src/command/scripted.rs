@@ -136,7 +136,8 @@ impl ScriptedRunner {
 }
 
 fn outcome(invocation: &Invocation, answer: Answer) -> Result<Vec<u8>, ExecError> {
-    let (program, args) = (invocation.program.clone(), invocation.args.clone());
+    let program = invocation.program.clone();
+    let args = invocation.args.clone();
     match answer {
         Answer::Ok(stdout) => Ok(stdout),
         Answer::Fail(code, stderr) => Err(ExecError::Failed { program, args, status: exit(code), stderr }),
@@ -166,7 +167,8 @@ impl CommandRunner for ScriptedRunner {
         let (sink, stdin) = io::pipe().map_err(io)?;
         let (stdout, source) = io::pipe().map_err(io)?;
         let stdin = invocation.stdin.is_none().then(|| child_stdin(stdin)).transpose();
-        let (stdin, stdout) = (stdin.map_err(io)?, Some(child_stdout(stdout).map_err(io)?));
+        let stdin = stdin.map_err(io)?;
+        let stdout = Some(child_stdout(stdout).map_err(io)?);
         let end = task::spawn("scripted stream", async move {
             let (bytes, verdict) = match result {
                 Ok(bytes) => (bytes, Ok(())),

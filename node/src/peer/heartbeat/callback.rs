@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn healthy_members_take_turns() {
-        let (mut state, heartbeats) = (ClusterState::default(), Heartbeats::default());
+        let mut state = ClusterState::default();
+        let heartbeats = Heartbeats::default();
         for id in (1..=96).map(NodeId) {
             state.members.insert(id, testing::member(id, &format!("node{id}")));
         }
@@ -129,7 +130,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_is_reached_as_long_as_its_ports_answer() {
-        let (cluster_id, name) = (uuid::Uuid::from_u128(7), MemberName::new("node1").unwrap());
+        let cluster_id = uuid::Uuid::from_u128(7);
+        let name = MemberName::new("node1").unwrap();
         let secrets = pki::make_secrets(cluster_id, &["node1".into()]).unwrap();
         let request = pki::node_request(&name).unwrap();
         let certificate = pki::sign_node(&secrets, &request.csr, NODE, &name).unwrap();
@@ -140,7 +142,8 @@ mod tests {
         // One port stands for both.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (serving, limits) = (Shutdown::new(), Limits::within(1024));
+        let serving = Shutdown::new();
+        let limits = Limits::within(1024);
         let slot = Arc::new(ArcSwapOption::new(Some(tls::server_config(&identity).unwrap())));
         let port = basalt_api::serve_cluster(listener, slot, axum::Router::new(), limits, serving.token());
         let port = basalt_runtime::spawn("ports", port);

@@ -56,7 +56,8 @@ impl Planner {
             let command = match self.state.pools.get(&pool.name).map(|held| held.member_config.get(node)) {
                 Some(held) if held.cloned().unwrap_or_default() == pool.config => continue,
                 Some(_) => {
-                    let (name, config) = (pool.name.clone(), pool.config.clone());
+                    let name = pool.name.clone();
+                    let config = pool.config.clone();
                     PoolCommand::SetMemberConfig { name, node: *node, config }
                 }
                 None => {

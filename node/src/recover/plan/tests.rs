@@ -60,7 +60,8 @@ fn old() -> ClusterState {
         at: Timestamp(5),
     };
     let data = volume::CustomVolume { origin: volume::Origin::Recovered, ..testing::volume("p", "data") };
-    let (name, at) = (SnapshotName::new("s0").unwrap(), Timestamp(9));
+    let name = SnapshotName::new("s0").unwrap();
+    let at = Timestamp(9);
     for command in [
         Command::Network(NetworkCommand::Add(lan)),
         Command::Pool(PoolCommand::Add(testing::pool("p"))),
@@ -117,7 +118,8 @@ fn execute(state: &mut ClusterState, plan: &Plan) -> Option<Instance> {
 
 #[test]
 fn everything_comes_back_with_what_it_needs() {
-    let (before, mut state) = (old(), fresh());
+    let before = old();
+    let mut state = fresh();
     let plan = plan(&state, &[(A, finds())].into(), false);
     assert_eq!((&plan.missing, &plan.notes), (&BTreeSet::new(), &Vec::new()));
     let shown: Vec<_> = plan.volumes.iter().map(|v| (v.kind.as_str(), v.name.as_str(), v.snapshots)).collect();
@@ -133,7 +135,8 @@ fn everything_comes_back_with_what_it_needs() {
 
 #[test]
 fn no_quota_keeps_anything_behind() {
-    let (mut state, mut finds) = (fresh(), finds());
+    let mut state = fresh();
+    let mut finds = finds();
     let safe = basalt_model::pool::Pool { kind: PoolKind::Btrfs, ..testing::pool("safe") };
     apply(&mut state, &Command::Pool(PoolCommand::Add(safe)));
     let update = |limit: &str| {
@@ -158,7 +161,8 @@ fn guests_run_if_they_still_do_or_the_operator_wants_it() {
     for (running, start, intent) in
         [(None, false, Intent::Stopped), (Some(7), false, Intent::Running), (None, true, Intent::Running)]
     {
-        let (mut state, mut finds) = (fresh(), finds());
+        let mut state = fresh();
+        let mut finds = finds();
         finds.volumes[0].running = running;
         let plan = plan(&state, &[(A, finds)].into(), start);
         let run = execute(&mut state, &plan).unwrap().run;
@@ -169,7 +173,8 @@ fn guests_run_if_they_still_do_or_the_operator_wants_it() {
 
 #[test]
 fn of_two_copies_the_newer_one_comes_back() {
-    let (mut state, mut newer) = (fresh(), finds());
+    let mut state = fresh();
+    let mut newer = finds();
     newer.volumes.iter_mut().for_each(|find| find.epoch = Epoch(2));
     let plan = plan(&state, &[(A, finds()), (B, newer)].into(), false);
     assert!(plan.volumes.iter().all(|volume| volume.location == "node2"), "{plan:?}");
@@ -180,7 +185,8 @@ fn of_two_copies_the_newer_one_comes_back() {
 /// Its member was away when the other copy came back.
 #[test]
 fn a_newer_copy_than_the_cluster_has_is_reported() {
-    let (mut state, mut newer) = (fresh(), finds());
+    let mut state = fresh();
+    let mut newer = finds();
     let first = plan(&state, &[(A, finds())].into(), false);
     execute(&mut state, &first).unwrap();
     newer.volumes.iter_mut().for_each(|find| find.epoch = Epoch(2));
@@ -193,7 +199,8 @@ fn a_newer_copy_than_the_cluster_has_is_reported() {
 
 #[test]
 fn what_is_missing_is_named_and_holds_up_nothing_else() {
-    let (mut state, mut finds) = (fresh(), finds());
+    let mut state = fresh();
+    let mut finds = finds();
     let found = record(&mut finds.volumes[0]);
     found.networks.clear();
     let Subject::Instance { instance: mail, .. } = &mut found.of else { panic!("not an instance") };
@@ -219,7 +226,8 @@ fn the_root_disk_stays_where_it_was_found() {
 
 #[test]
 fn records_are_checked_like_requests() {
-    let (mut state, mut finds) = (fresh(), finds());
+    let mut state = fresh();
+    let mut finds = finds();
     let Subject::Instance { instance: mail, .. } = &mut record(&mut finds.volumes[0]).of else {
         panic!("not an instance")
     };
@@ -239,7 +247,8 @@ fn an_instance_gets_its_address_back() {
     let mut state = fresh();
     let name = before.networks.keys().next().unwrap().clone();
     let config = map(&[("ipv4.address", "10.9.0.1/24"), ("bridge.scope", "cluster")]);
-    let (network, device) = (name.clone(), "eth0".to_owned());
+    let network = name.clone();
+    let device = "eth0".to_owned();
     let ipv4 = "10.9.0.77".parse().ok();
     let leased = vec![basalt_model::command::Allocation { instance: instance(), device, network, ipv4, ipv6: None }];
     let span = NetworkCommand::Span { name, expect: None, description: String::new(), config, leased };

@@ -36,7 +36,8 @@ impl Planner {
     }
 
     pub(super) fn instance(&mut self, chosen: Chosen<'_>, instance: &Instance, snapshots: &[Snapshot]) {
-        let (what, find) = (what(&chosen.record.of), chosen.find);
+        let what = what(&chosen.record.of);
+        let find = chosen.find;
         let runs = find.running.is_some() || self.start && instance.run.intent == Intent::Running;
         let intent = if runs { Intent::Running } else { Intent::Stopped };
         let target = match &instance.target {

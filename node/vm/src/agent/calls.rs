@@ -115,7 +115,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_agent_of_the_guest_can_connect() {
-        let (ours, others) = (keys(), keys());
+        let ours = keys();
+        let others = keys();
         let mixed = Keys { agent: others.agent, client: ours.client.clone() };
         for (agent, expected) in [(&ours, true), (&mixed, false)] {
             let (guest, host) = UnixStream::pair().unwrap();

@@ -65,7 +65,9 @@ impl Streams {
             stdin: (pipe::Receiver::from_owned_fd(input.into())?, Box::new(stdin)),
             outputs: [(sender(output)?, Box::new(stdout)), (sender(errors)?, Box::new(stderr))],
         };
-        let (stdin, stdout, stderr) = (their_stdin.into(), their_stdout.into(), their_stderr.into());
+        let stdin = their_stdin.into();
+        let stdout = their_stdout.into();
+        let stderr = their_stderr.into();
         Ok((GuestIo::Pipes { stdin, stdout, stderr }, streams))
     }
 

@@ -290,7 +290,8 @@ impl Directory {
         let (name, link) = if own == NAMES[1] { (NAMES[1], NAMES[0]) } else { (NAMES[0], NAMES[1]) };
         let path = self.path.join(name);
         let copy = || {
-            let (new, old) = (from.metadata()?, path.symlink_metadata());
+            let new = from.metadata()?;
+            let old = path.symlink_metadata();
             let modified = new.modified()?;
             let same = |old: std::fs::Metadata| {
                 old.is_file() && old.len() == new.len() && old.modified().is_ok_and(|at| at == modified)

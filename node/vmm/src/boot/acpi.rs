@@ -35,7 +35,8 @@ pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<(
     // After the pointer to them.
     let mut next = ACPI_TABLES + 64;
     let mut place = |table: &dyn Aml| {
-        let (at, bytes) = (next, bytes(table));
+        let at = next;
+        let bytes = bytes(table);
         next = (at + bytes.len() as u64).next_multiple_of(8);
         memory.write_slice(&bytes, GuestAddress(at)).map(|()| at)
     };
@@ -75,7 +76,8 @@ fn device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
 /// last two.
 fn board() -> Vec<u8> {
     let edge = |line| Interrupt::new(true, true, false, false, line);
-    let (ports, line) = (IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8), edge(SERIAL_LINE));
+    let ports = IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8);
+    let line = edge(SERIAL_LINE);
     let resources = name("_CRS", &ResourceTemplate::new(vec![&ports, &line]));
     let serial = device("COM1", vec![&name("_HID", &EISAName::new("PNP0501")), &name("_UID", &0u8), &resources]);
     // Linux knows it by the name that QEMU has given it.
@@ -87,10 +89,14 @@ fn board() -> Vec<u8> {
     let ids = [name("_HID", &"VMGENCTR"), name("_CID", &"VM_Gen_Counter"), name("_DDN", &"VM_Gen_Counter")];
     let generation = device("VGEN", vec![&ids[0], &ids[1], &ids[2], &address]);
 
-    let (to_button, to_generation) = (Path::new("\\_SB_.PWRB"), Path::new("\\_SB_.VGEN"));
-    let (pressed, renewed) = (Notify::new(&to_button, &CHANGED), Notify::new(&to_generation, &CHANGED));
-    let (is_pressed, is_renewed) = (Equal::new(&Arg(0), &POWER_BUTTON_LINE), Equal::new(&Arg(0), &GENERATION_LINE));
-    let (on_press, on_renewal) = (If::new(&is_pressed, vec![&pressed]), If::new(&is_renewed, vec![&renewed]));
+    let to_button = Path::new("\\_SB_.PWRB");
+    let to_generation = Path::new("\\_SB_.VGEN");
+    let pressed = Notify::new(&to_button, &CHANGED);
+    let renewed = Notify::new(&to_generation, &CHANGED);
+    let is_pressed = Equal::new(&Arg(0), &POWER_BUTTON_LINE);
+    let is_renewed = Equal::new(&Arg(0), &GENERATION_LINE);
+    let on_press = If::new(&is_pressed, vec![&pressed]);
+    let on_renewal = If::new(&is_renewed, vec![&renewed]);
     let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_renewal]);
     let lines = name("_CRS", &ResourceTemplate::new(vec![&edge(POWER_BUTTON_LINE), &edge(GENERATION_LINE)]));
     let events = device("GED_", vec![&name("_HID", &"ACPI0013"), &name("_UID", &0u8), &lines, &handler]);

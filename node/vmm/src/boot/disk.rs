@@ -94,12 +94,15 @@ fn partitions(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
     disk.read_at(&mut start, 0)?;
     let (mbr, gpt) = start.split_at(SECTOR as usize);
     if gpt.starts_with(b"EFI PART") {
-        let (table, count, size) = (number(&gpt[72..80]), number(&gpt[80..84]), number(&gpt[84..88]));
+        let table = number(&gpt[72..80]);
+        let count = number(&gpt[80..84]);
+        let size = number(&gpt[84..88]);
         for index in 0..count.min(MAX_PARTITIONS as u64) {
             let mut entry = [0; 48];
             let is_read =
                 disk.read_exact_at(&mut entry, table.saturating_mul(SECTOR).saturating_add(index * size)).is_ok();
-            let (first, last) = (number(&entry[32..40]), number(&entry[40..48]));
+            let first = number(&entry[32..40]);
+            let last = number(&entry[40..48]);
             if is_read && entry[..16] != [0; 16] {
                 found.push((index as usize + 1, first, last.saturating_sub(first).saturating_add(1)));
             }
@@ -125,7 +128,8 @@ pub(super) struct FileSystem {
 pub(super) fn file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
     let reads_left = Rc::new(Cell::new(MAX_READS));
     let open = |(partition, first, sectors): (usize, u64, u64)| {
-        let (start, length) = (first.checked_mul(SECTOR)?, sectors.checked_mul(SECTOR)?);
+        let start = first.checked_mul(SECTOR)?;
+        let length = sectors.checked_mul(SECTOR)?;
         let part = Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
         let mut magic = [0; 2];
         disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK + 0x38)?).ok()?;

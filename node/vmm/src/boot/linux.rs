@@ -49,7 +49,8 @@ impl ReadVolatile for Source<'_> {
         &mut self,
         target: &mut VolatileSlice<'_, B>,
     ) -> Result<usize, VolatileMemoryError> {
-        let (mut buffer, mut done) = (vec![0; target.len().min(256 << 10)], 0);
+        let mut buffer = vec![0; target.len().min(256 << 10)];
+        let mut done = 0;
         loop {
             let wanted = buffer.len().min(target.len() - done);
             match self.0.read(&mut buffer[..wanted]).map_err(VolatileMemoryError::IOError)? {

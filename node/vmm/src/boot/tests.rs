@@ -84,7 +84,8 @@ fn a_file_that_is_no_kernel_is_refused_with_the_reason() {
 /// An ext4 file system with these features and a kernel, as Debian has it. It was not unmounted.
 fn debian(features: &str) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
-    let (root, image) = (directory.path().join("root"), directory.path().join("image"));
+    let root = directory.path().join("root");
+    let image = directory.path().join("image");
     let menu = b"menuentry x {\n linux /vmlinuz root=UUID=1 ro\n initrd /boot/first /boot/second\n}\n";
     let files: [(&str, &[u8]); 5] = [
         ("boot/grub/grub.cfg", menu),

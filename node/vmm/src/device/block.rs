@@ -55,7 +55,9 @@ impl Block {
 
     /// Returns how long a request has to wait. If not at all, counts it.
     fn throttle(&mut self, direction: Direction, bytes: usize) -> Option<Duration> {
-        let (limits, index, now) = (self.disk.limits(), direction as usize, Instant::now());
+        let limits = self.disk.limits();
+        let index = direction as usize;
+        let now = Instant::now();
         let share = |amount: usize, limit: Option<u64>| limit.map_or(0.0, |limit| amount as f64 / limit.max(1) as f64);
         let cost = Duration::from_secs_f64(share(bytes, limits.bytes[index]).max(share(1, limits.requests[index])));
         if cost > Duration::ZERO && self.next[index] > now {
@@ -75,7 +77,8 @@ impl Block {
         let start = self.disk.check(direction, sector.saturating_mul(SECTOR), length as u64)?;
         let aligned = self.buffer.as_ptr().align_offset(PAGE as usize);
         for done in (0..length).step_by(SEGMENT) {
-            let (part, offset) = (&mut self.buffer[aligned..][..SEGMENT.min(length - done)], start + done as u64);
+            let part = &mut self.buffer[aligned..][..SEGMENT.min(length - done)];
+            let offset = start + done as u64;
             match direction {
                 Direction::Read => self.disk.read(part, offset).and_then(|()| chain.writable.write_all(part))?,
                 Direction::Write => chain.readable.read_exact(part).and_then(|()| self.disk.write(part, offset))?,

@@ -149,7 +149,8 @@ impl Bus {
 
     pub(crate) fn save(&self) -> Result<BusState> {
         let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
-        let (selected, has_panicked) = (self.selected.load(SeqCst), self.has_panicked.load(SeqCst));
+        let selected = self.selected.load(SeqCst);
+        let has_panicked = self.has_panicked.load(SeqCst);
         Ok(BusState { serial: self.serial.save(), functions, selected, has_panicked })
     }
 

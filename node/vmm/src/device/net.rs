@@ -44,7 +44,8 @@ impl Tap {
 
     /// Broadcasts a request of reverse ARP (RFC 903) from the guest's address, by which switches learn where it is.
     pub(crate) fn announce(&self) {
-        let (mac, request) = (&self.config.mac[..], [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3]);
+        let mac = &self.config.mac[..];
+        let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
         let frame = [&[0; HEADER][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
         // It fails while the tap is down.
         let _ = (&self.file).write(&frame);

@@ -82,7 +82,8 @@ impl Function {
         memory: &'static Memory,
         interrupts: Arc<dyn Interrupts>,
     ) -> Result<Self> {
-        let (kind, features) = (device.kind(), device.features() | TRANSPORT_FEATURES);
+        let kind = device.kind();
+        let features = device.features() | TRANSPORT_FEATURES;
         let inner =
             Mutex::new(Inner { registers: initial(kind), queues: (0..kind.queues).map(|_| None).collect(), device });
         Ok(Function {
@@ -215,7 +216,8 @@ impl Function {
     }
 
     pub(super) fn spawn_thread(self: &Arc<Self>, events: &Sender<Event>) -> Result<()> {
-        let (function, events) = (Arc::clone(self), events.clone());
+        let function = Arc::clone(self);
+        let events = events.clone();
         let serve = move || loop {
             let _ = function.notified.read();
             let mut wait = function.work().unwrap_or_else(|error| sys::fail(format_args!("{error:#}")));
@@ -244,7 +246,8 @@ impl Function {
     }
 
     pub(super) fn restore(&self, saved: FunctionState) -> Result<()> {
-        let (inner, name) = (&mut *lock(&self.inner), self.kind.name);
+        let inner = &mut *lock(&self.inner);
+        let name = self.kind.name;
         let common = &saved.registers.common;
         let fits = saved.id == self.kind.id && [saved.positions.len(), common.queues()] == [self.kind.queues; 2];
         ensure!(fits, "it had another device in place of a {name}");

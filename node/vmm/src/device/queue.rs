@@ -109,9 +109,11 @@ fn structures(queue: &Queue) -> [Range<u64>; 3] {
 fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
     let mut checked =
         Chain { head: chain.head_index(), readable: Buffers::new(memory), writable: Buffers::new(memory) };
-    let (mut has_ended, mut is_writing) = (false, false);
+    let mut has_ended = false;
+    let mut is_writing = false;
     for descriptor in chain.take(MAX_BUFFERS) {
-        let (address, length) = (descriptor.addr().0, descriptor.len() as usize);
+        let address = descriptor.addr().0;
+        let length = descriptor.len() as usize;
         has_ended = !descriptor.has_next();
         ensure!(descriptor.is_write_only() || !is_writing, "a buffer to read follows one to write");
         is_writing = descriptor.is_write_only();
@@ -149,7 +151,8 @@ impl<'a> Queues<'a> {
         queues: &'a mut [Option<Queue>],
         halts: &'a AtomicBool,
     ) -> Self {
-        let (taken, used) = (vec![0; queues.len()], vec![false; queues.len()]);
+        let taken = vec![0; queues.len()];
+        let used = vec![false; queues.len()];
         Queues { memory, features, queues, halts, taken, used }
     }
 

@@ -85,7 +85,8 @@ impl Outlets {
         self.log.write_all(bytes)?;
         if self.log.seek(SeekFrom::End(0))? > MAX_LOG {
             // In the jail, files cannot be renamed. On a full disk, the log is emptied all the same.
-            let (mut part, mut offset) = (vec![0; 64 << 10], 0);
+            let mut part = vec![0; 64 << 10];
+            let mut offset = 0;
             self.old_log.set_len(0)?;
             while let Ok(count @ 1..) = self.log.read_at(&mut part, offset)
                 && self.old_log.write_all(&part[..count]).is_ok()

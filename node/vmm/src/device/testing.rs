@@ -66,9 +66,12 @@ impl Host {
         let directory = tempfile::tempdir()?;
         let path = directory.path().join("disk");
         File::create(&path)?.set_len(DISK)?;
-        let (name, serial, limits) = ("data".to_owned(), "incus_data".to_owned(), protocol::Limits::default());
+        let name = "data".to_owned();
+        let serial = "incus_data".to_owned();
+        let limits = protocol::Limits::default();
         let disk = Disk::open(&protocol::Disk { name, serial, path, readonly: false, shared: false, limits })?;
-        let ((network, tap), vsock) = (UnixDatagram::pair()?, UnixListener::bind(directory.path().join("guest"))?);
+        let (network, tap) = UnixDatagram::pair()?;
+        let vsock = UnixListener::bind(directory.path().join("guest"))?;
         network.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
         Ok(Host { directory, disk: Arc::new(disk), network, tap, vsock })
     }
@@ -122,7 +125,9 @@ pub(super) fn structures(queue: usize) -> [u64; 3] {
 impl Driver {
     /// A device that nobody has set up. All of one thread have the same memory.
     pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
-        let (memory, sent, queues) = (SHARED.with(|memory| *memory), Arc::<Sent>::default(), device.kind().queues);
+        let memory = SHARED.with(|memory| *memory);
+        let sent = Arc::<Sent>::default();
+        let queues = device.kind().queues;
         let function = Function::new(Slot { bus: 0, device: 1 }, device, memory, sent.clone())?;
         function.run();
         Ok(Driver { function, memory, sent, queues, descriptors: [0; 6], buffers: 0 })
@@ -163,7 +168,8 @@ impl Driver {
     /// Makes descriptors available as they are: address, length, flags, and the next one, counted from the first.
     pub(super) fn offer_raw(&mut self, queue: usize, chain: &[(u64, u32, u16, u16)]) -> Result<()> {
         let [table, ring, _] = structures(queue).map(GuestAddress);
-        let (head, position) = (self.descriptors[queue], self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?);
+        let head = self.descriptors[queue];
+        let position = self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?;
         let table = DescriptorTable::new(self.memory, table, QUEUE_SIZE);
         for (index, (address, length, flags, next)) in (head..).zip(chain) {
             let next = if *next < QUEUE_SIZE { (head + next) % QUEUE_SIZE } else { *next };
@@ -202,7 +208,8 @@ impl Driver {
 
     /// Offers a request, and lets the device work. Returns the answer, if there is one yet.
     pub(super) fn ask(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<Option<Vec<u8>>> {
-        let (before, address) = (self.finished(queue), self.offer(queue, request, capacity)?);
+        let before = self.finished(queue);
+        let address = self.offer(queue, request, capacity)?;
         self.work()?;
         if self.finished(queue) == before {
             return Ok(None);
@@ -234,8 +241,10 @@ pub fn fuzz(input: &[u8]) {
 
 fn run(mut input: &[u8]) -> Result<()> {
     let input = &mut input;
-    let (host, kind) = (Host::new()?, take(input, 1)[0]);
-    let (mut driver, mut clients) = (Driver::new(host.device(kind)?)?, Vec::new());
+    let host = Host::new()?;
+    let kind = take(input, 1)[0];
+    let mut driver = Driver::new(host.device(kind)?)?;
+    let mut clients = Vec::new();
     while !input.is_empty() {
         let [action, size] = [0; 2].map(|_| usize::from(take(input, 1)[0]));
         let queue = action / 16 % driver.queues;

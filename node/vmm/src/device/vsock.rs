@@ -97,7 +97,8 @@ impl Vsock {
 
     fn take(&mut self, chain: &mut Chain<'_>) -> Result<()> {
         let header = Header::parse(&chain.readable.header()?);
-        let (ports, length) = (header.ports, header.length as usize);
+        let ports = header.ports;
+        let length = header.length as usize;
         ensure!(
             length <= chain.readable.len().min(MAX_PAYLOAD),
             "a packet is shorter than its declared length, or too long"
@@ -128,7 +129,7 @@ impl Vsock {
             && let Some(mut chain) = receive_buffers(queues)?
         {
             let forwarded = self.connections.get_mut(&ports).map_or(0, Connection::report_forwarded);
-            chain.writable.write_all(&packet::for_guest(ports, operation, (0, flags), forwarded))?;
+            chain.writable.write_all(&packet::for_guest(ports, operation, 0, flags, forwarded))?;
             queues.finish(TO_GUEST, &chain)?;
             self.waiting.pop_front();
         }
@@ -146,7 +147,7 @@ impl Vsock {
                 0 => queues.put_back(TO_GUEST),
                 count => {
                     let header =
-                        packet::for_guest(*ports, Operation::Data, (count as u32, 0), connection.report_forwarded());
+                        packet::for_guest(*ports, Operation::Data, count as u32, 0, connection.report_forwarded());
                     chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&self.buffer[..count]))?;
                     queues.finish(TO_GUEST, &chain)?;
                     ready.push_back((ports, connection));

@@ -134,7 +134,8 @@ mod tests {
     #[test]
     fn a_guest_does_not_go_where_it_would_need_defences_that_it_has_left_out() {
         let missing = |guest, host| describe(&[], guest).missing(&describe(&[], host));
-        let (no_meltdown, rsba) = (1, 1 << 2);
+        let no_meltdown = 1;
+        let rsba = 1 << 2;
         assert_eq!([missing(0, no_meltdown), missing(rsba, 0), missing(rsba, rsba)], [None, None, None]);
         assert!(missing(no_meltdown, 0).unwrap().ends_with("(IA32_ARCH_CAPABILITIES:eax, 0x1)"));
         assert!(missing(0, rsba).is_some() && missing(1 << 62, 0).is_some());

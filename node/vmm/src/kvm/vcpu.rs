@@ -55,7 +55,9 @@ impl Vcpus {
     pub(crate) fn spawn_threads(self: &Arc<Self>, bus: &Arc<Bus>, events: &Sender<Event>) -> Result<()> {
         register_signal_handler(SIGRTMIN(), ignore)?;
         let spawn = |id| {
-            let (vcpus, bus, events) = (Arc::clone(self), Arc::clone(bus), events.clone());
+            let vcpus = Arc::clone(self);
+            let bus = Arc::clone(bus);
+            let events = events.clone();
             // As QEMU calls them: the agent finds them by that.
             jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.serve(id, &bus, &events))
         };

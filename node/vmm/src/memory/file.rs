@@ -51,7 +51,8 @@ pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let mut state = vec![0; length as usize];
     file.read_exact_at(&mut state, size)?;
     // Holes are left out: the host would keep a page of zeros in its cache for each one that the guest writes to.
-    let (granule, mut from) = ((size / MAPPINGS).next_power_of_two().max(SMALLEST), 0);
+    let granule = (size / MAPPINGS).next_power_of_two().max(SMALLEST);
+    let mut from = 0;
     while from < size {
         let data = match lseek(file, from.cast_signed(), Whence::SeekData) {
             Err(Errno::ENXIO) => break,
@@ -63,7 +64,7 @@ pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
         let hole = lseek(file, data.cast_signed(), Whence::SeekHole)?.cast_unsigned();
         let start = (data / granule * granule).max(from);
         from = hole.next_multiple_of(granule).min(if start < DEVICES { size.min(DEVICES) } else { size });
-        sys::map_file(memory, (address(start).0, (from - start) as usize), file.as_fd(), start)
+        sys::map_file(memory, address(start).0, (from - start) as usize, file.as_fd(), start)
             .context("map the memory")?;
     }
     Ok(state)

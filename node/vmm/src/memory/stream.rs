@@ -41,11 +41,14 @@ pub(crate) fn receive(
     from: impl Read + Write,
     accept: impl FnOnce(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let (mut from, mut bytes) = (BufReader::with_capacity(CHUNK, from), Vec::new());
+    let mut from = BufReader::with_capacity(CHUNK, from);
+    let mut bytes = Vec::new();
     loop {
-        let (mut offset, mut length) = ([0; 8], [0; 4]);
+        let mut offset = [0; 8];
+        let mut length = [0; 4];
         from.read_exact(&mut offset).and_then(|()| from.read_exact(&mut length)).context("the connection has ended")?;
-        let (offset, length) = (u64::from_le_bytes(offset), u32::from_le_bytes(length));
+        let offset = u64::from_le_bytes(offset);
+        let length = u32::from_le_bytes(length);
         ensure!(u64::from(length) <= MAX_STATE, "a frame of {length} bytes is too long");
         bytes.resize(length as usize, 0);
         from.read_exact(&mut bytes).context("the connection has ended")?;

@@ -21,7 +21,8 @@ fn content(memory: &Memory) -> Vec<u8> {
 
 #[test]
 fn guests_from_one_file_keep_their_changes_to_themselves() {
-    let (source, saved) = (filled(), tempfile::tempfile().unwrap());
+    let source = filled();
+    let saved = tempfile::tempfile().unwrap();
     assert!(
         file::write(source, b"state", &tempfile::tempfile().unwrap(), Some(3 * PAGE))
             .unwrap_err()
@@ -40,7 +41,9 @@ fn guests_from_one_file_keep_their_changes_to_themselves() {
 
 #[test]
 fn later_rounds_bring_what_has_changed_also_to_zero() {
-    let (source, target, (near, far)) = (filled(), reserve(SIZE).unwrap(), UnixStream::pair().unwrap());
+    let source = filled();
+    let target = reserve(SIZE).unwrap();
+    let (near, far) = UnixStream::pair().unwrap();
     std::thread::scope(|scope| {
         let accept = |state: &[u8]| if state == b"state" { Ok(()) } else { anyhow::bail!("another state") };
         let received = scope.spawn(move || stream::receive(target, far, accept));

@@ -62,7 +62,8 @@ fn differences_are_applied() {
     assert_eq!(applied(Datum::set([1, 2]), Datum::set([2, 3]), false), Datum::set([1, 3]));
     assert_eq!(applied("a".into(), Datum::empty(), true), Datum::empty());
     assert_eq!(applied(Datum::map([("a", "1")]), Datum::map([("b", "2")]), true), Datum::map([("b", "2")]));
-    let (old, change) = (Datum::map([("a", "1"), ("b", "2")]), Datum::map([("a", "1"), ("b", "3"), ("c", "4")]));
+    let old = Datum::map([("a", "1"), ("b", "2")]);
+    let change = Datum::map([("a", "1"), ("b", "3"), ("c", "4")]);
     assert_eq!(applied(old, change, false), Datum::map([("b", "3"), ("c", "4")]));
 }
 

@@ -23,7 +23,8 @@ impl Link {
     /// Refuses a server whose log is behind what another one of its cluster has shown: its data would be older than
     /// what was read before. See ovsdb-server(5).
     fn check_index(&self, row: &Row) -> Result<(), String> {
-        let (cluster, index) = (row.get("cid").and_then(Datum::as_uuid), row.get("index").and_then(Datum::as_integer));
+        let cluster = row.get("cid").and_then(Datum::as_uuid);
+        let index = row.get("index").and_then(Datum::as_integer);
         // Only databases of clusters have both.
         let Some((cluster, index)) = cluster.zip(index) else { return Ok(()) };
         let mut newest = self.shared.newest();

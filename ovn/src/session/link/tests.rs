@@ -129,8 +129,9 @@ fn echoes_are_answered() {
 fn partially_written_requests_count_as_not_sent() {
     let mut link = connected(&shared(options(false)));
     sent(&mut link);
-    let ((first, mut one), (second, mut two), (other, mut three)) =
-        (call("\"a\":1}", None), call("\"b\":2}", Some(1)), call("\"c\":3}", Some(2)));
+    let (first, mut one) = call("\"a\":1}", None);
+    let (second, mut two) = call("\"b\":2}", Some(1));
+    let (other, mut three) = call("\"c\":3}", Some(2));
     link.push(first);
     let all = link.out.len();
     link.push(second);

@@ -190,7 +190,8 @@ fn requested(northd: Option<Release>, stage: LiveStage) -> String {
         name: instance.name.clone(),
         spec: instance.spec.clone(),
     };
-    let (epoch, target_epoch) = (basalt_model::Epoch(1), basalt_model::Epoch(2));
+    let epoch = basalt_model::Epoch(1);
+    let target_epoch = basalt_model::Epoch(2);
     let live = Some(Live { stage, ..Live::begun(None, false) });
     let moving = Move { from: NodeId(1), epoch, to: Some(NodeId(2)), target_epoch, plan, live };
     instance.placement = Placement::Moving(Box::new(moving));
@@ -208,7 +209,8 @@ fn requested(northd: Option<Release>, stage: LiveStage) -> String {
 
 #[test]
 fn a_port_moves_with_its_guest() {
-    let (old, new) = (Some(Release(22, 3)), Some(Release(22, 6)));
+    let old = Some(Release(22, 3));
+    let new = Some(Release(22, 6));
     for (stage, one, both) in [
         (LiveStage::Copying, "chassis1", "chassis1,chassis2"),
         (LiveStage::Stopping, "chassis1", "chassis1,chassis2"),

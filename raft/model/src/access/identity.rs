@@ -240,7 +240,8 @@ impl Access {
 
     /// Passes the groups and tokens of a certificate, or of a pending one, to the certificate that replaces it.
     pub fn replace_certificate(&mut self, old: impl ToString, new: &Fingerprint) {
-        let (old, new) = (IdentityId::new(Method::Tls, old), IdentityId::new(Method::Tls, new));
+        let old = IdentityId::new(Method::Tls, old);
+        let new = IdentityId::new(Method::Tls, new);
         if let Some(identity) = self.identities.get(&old).cloned() {
             self.identities.insert(new.clone(), Identity { id: new.clone(), ..identity });
         }
@@ -256,7 +257,8 @@ impl Access {
     pub(crate) fn seen_at_provider(&mut self, id: &str, name: &str, oidc: &Oidc, at: Timestamp) -> Outcome {
         check_text("id", id)?;
         check_text("name", name)?;
-        let (id, credential) = (IdentityId::new(Method::Oidc, id), Credential::Oidc(oidc.clone()));
+        let id = IdentityId::new(Method::Oidc, id);
+        let credential = Credential::Oidc(oidc.clone());
         if let Some(known) = self.identities.get_mut(&id) {
             (known.name, known.credential) = (name.into(), credential);
             return Ok(());
@@ -269,7 +271,9 @@ impl Access {
         for (_, oldest) in unused.iter().rev().skip(MAX_WITHOUT_GROUPS - 1) {
             self.forget(oldest);
         }
-        let (name, groups, generation) = (name.into(), BTreeSet::new(), Generation(1));
+        let name = name.into();
+        let groups = BTreeSet::new();
+        let generation = Generation(1);
         let identity =
             Identity { id: id.clone(), name, groups, disabled: false, created_at: at, generation, credential };
         self.identities.insert(id, identity);

@@ -49,8 +49,8 @@ fn with_groups() -> Access {
     for (name, on, role) in
         [("admins", None, Role::Admin), ("panel", None, Role::ProjectManager), ("a", Some("a"), Role::Customer)]
     {
-        let (name, permissions) =
-            (AuthGroupName::new(name).unwrap(), [Permission { project: on.map(project), role }].into());
+        let name = AuthGroupName::new(name).unwrap();
+        let permissions = [Permission { project: on.map(project), role }].into();
         apply(
             &mut access,
             &AccessCommand::PutGroup { name, expect: Expect::Absent, description: String::new(), permissions },
@@ -60,7 +60,9 @@ fn with_groups() -> Access {
 }
 
 fn add(id: &IdentityId, group: &str, credential: Credential) -> AccessCommand {
-    let (name, created_at, generation) = (id.id.clone(), Timestamp(1), Generation(1));
+    let name = id.id.clone();
+    let created_at = Timestamp(1);
+    let generation = Generation(1);
     let identity =
         Identity { id: id.clone(), name, groups: groups(group), disabled: false, created_at, generation, credential };
     AccessCommand::AddIdentity(Box::new(identity))

@@ -193,7 +193,8 @@ mod tests {
     fn a_rule_is_listed_once() {
         let mut state = ClusterState::default();
         state.apply(&Command::Cluster(ClusterCommand::Init(Box::new(testing::init())))).unwrap();
-        let (one, other) = (rule("10.0.0.1"), rule("10.0.0.2"));
+        let one = rule("10.0.0.1");
+        let other = rule("10.0.0.2");
         let twice =
             Acl { ingress: vec![one.clone(), other.clone(), one.clone()], ..Acl::new(AclName::new("web").unwrap()) };
         let once = Acl { ingress: vec![one.clone(), other], egress: vec![one], ..twice.clone() };

@@ -249,7 +249,8 @@ pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
         let instance = state.instances.get(id);
         let ports = instance.map(|i| port::addressed(state, i)).unwrap_or_default();
         let fits = ports.iter().any(|p| {
-            let (v4, v6) = (p.network.subnet4(), p.network.subnet6());
+            let v4 = p.network.subnet4();
+            let v6 = p.network.subnet6();
             p.device == *device
                 && p.network.goes_by(&address.network)
                 && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::usable4(p.network, net, ip)))

@@ -75,7 +75,8 @@ fn free_name(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outco
 
 fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     let BackupCommand::Create { volume, id, name, options, at, expires_at } = command else { return Ok(()) };
-    let (volume, id) = (*volume, *id);
+    let volume = *volume;
+    let id = *id;
     if let Some(same) = state.backups.get(&(volume, id)) {
         // The proposer retries because the first reply was lost.
         return if same.created_at == *at { Ok(()) } else { Err(exists("backup id", id)) };

@@ -89,7 +89,8 @@ pub(super) fn arriving(
     instance: &Instance,
     snapshots: &[Snapshot],
 ) -> Result<Vec<Snapshot>, Rejected> {
-    let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
     let mut incoming = Vec::new();
     for snapshot in snapshots {
         if snapshot.instance() != instance.id || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {

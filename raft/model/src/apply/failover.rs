@@ -31,9 +31,9 @@ impl Change for FailoverCommand {
                 Ok(())
             }
             FailoverCommand::Fence { node, at, planned } => fence(state, *node, *at, planned),
-            FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, (*id, *epoch), *to, *round),
+            FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, *id, *epoch, *to, *round),
             FailoverCommand::Complete { id, target_epoch, snapshots, at } => {
-                complete(state, (*id, *target_epoch), snapshots, *at)
+                complete(state, *id, *target_epoch, snapshots, *at)
             }
         }
     }
@@ -82,7 +82,7 @@ fn fence(state: &mut ClusterState, node: NodeId, at: Timestamp, planned: &Planne
     Ok(())
 }
 
-fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: NodeId, round: Round) -> Outcome {
+fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId, round: Round) -> Outcome {
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
@@ -104,7 +104,7 @@ fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: Nod
         can_begin_with_copy(state, &alive(state, instance.id)?, to)?;
     }
     if group.volumes.is_empty() {
-        volumes_are_there(state, &found, (&plan(state, &found, to), &[]), to)?;
+        volumes_are_there(state, &found, &plan(state, &found, to), &[], to)?;
     } else if let Some(why) = state.cannot_copy(&group) {
         return Err(invalid("devices", why));
     }
@@ -147,7 +147,8 @@ fn plan(state: &ClusterState, found: &Instance, to: NodeId) -> MovePlan {
 
 fn complete(
     state: &mut ClusterState,
-    (id, target_epoch): (InstanceId, Epoch),
+    id: InstanceId,
+    target_epoch: Epoch,
     snapshots: &BTreeSet<SnapshotId>,
     at: Timestamp,
 ) -> Outcome {
@@ -190,7 +191,8 @@ fn revert(
     (found, on_its_way): (&Instance, &Move),
     snapshots: &BTreeSet<SnapshotId>,
 ) -> Outcome {
-    let (id, is_copy) = (found.id, !state.is_shared_volume(found.id));
+    let id = found.id;
+    let is_copy = !state.is_shared_volume(found.id);
     let mut instance = find(state, id)?;
     if found.starts_after_loss() {
         instance.run.intent = Intent::Running;

@@ -264,7 +264,7 @@ fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generati
     if state.feature_level >= LEVEL_10 {
         crate::held_device::check_volumes(state, &found, spec)?;
     }
-    state.keeps_root(&found, state, (&found.project, spec))?;
+    state.keeps_root(&found, state, &found.project, spec)?;
     replace_spec(state, &found, spec)
 }
 

@@ -136,7 +136,9 @@ mod tests {
             }],
             generation: Generation(1),
         };
-        let (default, other, present) = (to("10.1.0.5"), to("10.1.0.6"), Expect::Present(None));
+        let default = to("10.1.0.5");
+        let other = to("10.1.0.6");
+        let present = Expect::Present(None);
 
         state.feature_level = LEVEL_9;
         let refused = put_forward(&mut state, &id, &default, Expect::Absent).unwrap_err().to_string();

@@ -61,7 +61,7 @@ impl Change for MemberCommand {
             }
             MemberCommand::AddGroup(group) => add_group(state, group),
             MemberCommand::UpdateGroup { name, description, members, config } => {
-                update_group(state, name, (description, config.as_ref()), members.as_ref())
+                update_group(state, name, description, config.as_ref(), members.as_ref())
             }
             MemberCommand::RenameGroup { name, to } => rename_group(state, name, to),
             MemberCommand::RemoveGroup(name) => remove_group(state, name),
@@ -296,7 +296,8 @@ fn add_group(state: &mut ClusterState, group: &Group) -> Outcome {
 fn update_group(
     state: &mut ClusterState,
     name: &GroupName,
-    (description, config): (&str, Option<&Config>),
+    description: &str,
+    config: Option<&Config>,
     members: Option<&BTreeSet<MemberName>>,
 ) -> Outcome {
     let is_first_change = state.feature_level >= LEVEL_11 && state.means_everybody(name.as_str());

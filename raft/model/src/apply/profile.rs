@@ -92,7 +92,7 @@ impl Change for ProfileCommand {
             } else if state.profile_project(project) != *project {
                 broken.push(format!("profile {name} is in a project that has none of its own"));
             }
-            broken_devices(state, &format!("profile {name}"), (project, devices), broken);
+            broken_devices(state, &format!("profile {name}"), project, devices, broken);
         }
     }
 }
@@ -117,7 +117,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
             check_spec(&after, &user.project, &user.spec)?;
             super::volume::usable(&after, &user, user.may_run())?;
             super::volume::attached_move::unchanged(state, &after, &user)?;
-            state.keeps_root(&user, &after, (&user.project, &user.spec))?;
+            state.keeps_root(&user, &after, &user.project, &user.spec)?;
             fixed::check(state, &after, &user)?;
             super::address::settle(&mut after, &user)?;
             if after.root_pool(&user.project, &user.spec) != state.root_pool(&user.project, &user.spec) {

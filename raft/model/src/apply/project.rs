@@ -199,7 +199,8 @@ fn shares_nothing(state: &ClusterState, name: &ProjectName) -> Outcome {
     let held = state.held_by(name);
     match held.iter().find(|held| matches!(held.section, Section::Instances | Section::Networks)) {
         Some(held) => {
-            let (what, name) = (held.what, &held.name);
+            let what = held.what;
+            let name = &held.name;
             Err(Rejected::Busy(format!("{} cannot be changed: the project has {what} {name}", own::FEATURE)))
         }
         None => Ok(()),

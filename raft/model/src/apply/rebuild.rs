@@ -100,7 +100,8 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     instance.generation = generation;
     // An earlier attempt may have been reported.
     let (request, at) = instance.current_report().map_or((0, report.at), |held| (held.request, held.at));
-    let (request, at) = (request.max(report.request), at.max(report.at));
+    let request = request.max(report.request);
+    let at = at.max(report.at);
     instance.report = Some(Report { generation, phase: Phase::Stopped, made: true, request, at, ..report.clone() });
     drop(instance);
     super::copy::end(state, id, false);

@@ -35,7 +35,7 @@ pub(super) fn begin(
     let of_point = source.point.and_then(|point| state.snapshots.get(&(source.source, point))).map(|s| &s.spec);
     let spec = of_point.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
     let image = spec.map(Spec::about_image).unwrap_or_default();
-    start(state, &found, (incoming, obsolete), (Some(source.clone()), image))?;
+    start(state, &found, incoming, obsolete, Some(source.clone()), image)?;
     state.copies.insert(id, source.source);
     Ok(())
 }
@@ -59,15 +59,17 @@ pub(super) fn receive(
     }
     let incoming = super::create::arriving(state, &found, snapshots)?;
     // Nothing here knows the image of the new content.
-    start(state, &found, (incoming, obsolete), (None, found.spec.about_image()))
+    start(state, &found, incoming, obsolete, None, found.spec.about_image())
 }
 
 /// Starts a refresh of an instance at rest from `source`, which is none if the content comes from outside.
 fn start(
     state: &mut ClusterState,
     found: &Instance,
-    (incoming, obsolete): (Vec<Snapshot>, &[SnapshotId]),
-    (source, image): (Option<CopyOf>, Config),
+    incoming: Vec<Snapshot>,
+    obsolete: &[SnapshotId],
+    source: Option<CopyOf>,
+    image: Config,
 ) -> Outcome {
     let id = found.id;
     if !found.made() {

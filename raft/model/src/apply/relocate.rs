@@ -52,12 +52,11 @@ pub(super) fn begin(
     fits(state, &found, plan)?;
     let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
     if same_pool {
-        state.keeps_root(&found, state, (&plan.project, &plan.spec))?;
+        state.keeps_root(&found, state, &plan.project, &plan.spec)?;
     }
-    let carried =
-        if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, (&plan.project, &plan.spec)) };
+    let carried = if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, &plan.project, &plan.spec) };
     match to {
-        Some(to) => volumes_are_there(state, &found, (plan, &carried), to)?,
+        Some(to) => volumes_are_there(state, &found, plan, &carried, to)?,
         None => attached_move::check(state, &found, &carried, None)?,
     }
     attached_move::can_leave(state, &carried)?;
@@ -151,13 +150,15 @@ fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
 pub(super) fn volumes_are_there(
     state: &ClusterState,
     found: &Instance,
-    (plan, carried): (&MovePlan, &[&CustomVolume]),
+    plan: &MovePlan,
+    carried: &[&CustomVolume],
     node: NodeId,
 ) -> Outcome {
     attached_move::check(state, found, carried, Some(node))?;
     let mut after = state.clone();
-    attached_move::arrive(&mut after, carried, (node, Epoch::default()));
-    let (project, spec) = (plan.project.clone(), plan.spec.clone());
+    attached_move::arrive(&mut after, carried, node, Epoch::default());
+    let project = plan.project.clone();
+    let spec = plan.spec.clone();
     let placement = Placement::On { node, epoch: Epoch::default() };
     let planned = Instance { project, spec, placement, ..found.clone() };
     super::volume::keeps(&after, found, &planned)?;
@@ -234,7 +235,7 @@ pub(super) fn assign(
         return abort(state, id, target_epoch, "it is on that member already");
     }
     let carried = if node == on_its_way.from { Vec::new() } else { state.volumes_moving_with(id) };
-    volumes_are_there(state, &found, (&on_its_way.plan, &carried), node)?;
+    volumes_are_there(state, &found, &on_its_way.plan, &carried, node)?;
     on_its_way.to = Some(node);
     let chosen = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
     let mut instance = find(state, id)?;
@@ -302,7 +303,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     // A whole group keeps its devices, and the names of its volumes are reserved on the target.
     let is_whole = group.is_shared() || on_its_way.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
     let verdict =
-        if is_whole { Ok(()) } else { volumes_are_there(state, &found, (&on_its_way.plan, &group.volumes), node) };
+        if is_whole { Ok(()) } else { volumes_are_there(state, &found, &on_its_way.plan, &group.volumes, node) };
     let planned = |()| moves().try_for_each(|(instance, moving)| become_planned(state, instance, &moving.plan));
     if let Err(why) = verdict.and_then(planned) {
         if group.is_shared() {
@@ -310,7 +311,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
         }
         return abort(state, id, target_epoch, &why.to_string());
     }
-    attached_move::arrive(state, &group.volumes, (node, target_epoch));
+    attached_move::arrive(state, &group.volumes, node, target_epoch);
     moves().try_for_each(|moved| change_owner(state, moved, node, at))
 }
 
@@ -320,7 +321,8 @@ fn change_owner(
     node: NodeId,
     at: Timestamp,
 ) -> Outcome {
-    let (id, target_epoch) = (found.id, on_its_way.target_epoch);
+    let id = found.id;
+    let target_epoch = on_its_way.target_epoch;
     let is_explained = state.feature_level >= LEVEL_10 && node != on_its_way.from;
     let mut instance = find(state, id)?;
     if is_explained {

@@ -126,7 +126,8 @@ pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Sp
     if !has_same_devices(state, &found.spec, &kept) {
         let mut changed = Instance { spec: kept, ..found.clone() };
         check_spec(state, &found.project, spec)?;
-        let (old, new) = (state.root_pool(&found.project, &found.spec), state.root_pool(&found.project, spec));
+        let old = state.root_pool(&found.project, &found.spec);
+        let new = state.root_pool(&found.project, spec);
         if old != new {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
@@ -146,7 +147,8 @@ pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Sp
 pub(super) fn broken_devices(
     state: &ClusterState,
     owner: &str,
-    (project, devices): (&ProjectName, &Devices),
+    project: &ProjectName,
+    devices: &Devices,
     broken: &mut Vec<String>,
 ) -> usize {
     let mut roots = 0;

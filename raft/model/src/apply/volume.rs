@@ -206,7 +206,8 @@ fn update(
     expect_generation("storage volume", expect, found.generation)?;
     check_config(state, config)?;
     let refused = |why: &str| Err(invalid("config.size", why));
-    let (old, new) = (found.size(), size(found.content, config));
+    let old = found.size();
+    let new = size(found.content, config);
     match found.content {
         Content::Files if new != old && state.is_shared_pool(&found.pool) => {
             if shared::shrinks(old, new) {

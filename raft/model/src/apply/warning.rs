@@ -11,7 +11,7 @@ use crate::{ClusterState, ProjectName, Rejected, Timestamp, WarningId};
 impl Change for WarningCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
-            WarningCommand::Raise { id, cause, message, at } => raise(state, *id, cause, (message.as_str(), *at)),
+            WarningCommand::Raise { id, cause, message, at } => raise(state, *id, cause, message.as_str(), *at),
             WarningCommand::Resolve { id, at } => {
                 let warning = find(state, *id)?;
                 warning.status = Status::Resolved;
@@ -60,7 +60,7 @@ fn find(state: &mut ClusterState, id: WarningId) -> Result<&mut Warning, Rejecte
     state.warnings.get_mut(&id).ok_or_else(|| not_found("warning", id))
 }
 
-fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, (message, at): (&str, Timestamp)) -> Outcome {
+fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, at: Timestamp) -> Outcome {
     let held = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
     match held {
         // Two producers reported the same problem around a change of leader: the second report adds nothing.

@@ -103,7 +103,9 @@ impl Volume<'_> {
                 Command::Snapshot(SnapshotCommand::Create { instance: instance.id, id, name, at, expires_at })
             }
             Record::Custom(_) => {
-                let (volume, stage, spec) = (self.id, Stage::Pending, VolumeSpec::default());
+                let volume = self.id;
+                let stage = Stage::Pending;
+                let spec = VolumeSpec::default();
                 let snapshot = Snapshot { id, volume, name, created_at: at, expires_at, stage, size: 0, spec };
                 Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))
             }

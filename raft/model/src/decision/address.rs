@@ -27,7 +27,8 @@ pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
         let held = port.address.filter(|a| port.network.goes_by(&a.network)).map(|a| (a.ipv4, a.ipv6));
         if held != Some(choice) && (held.is_some() || choice != (None, None)) {
             let (ipv4, ipv6) = choice;
-            let (instance, network) = (port.instance.id, port.network.id());
+            let instance = port.instance.id;
+            let network = port.network.id();
             found.push(Allocation { instance, device: port.device, network, ipv4, ipv6 });
         }
     }
@@ -104,7 +105,9 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
         if chosen != network.router {
             given.extend(chosen.ipv4.map(|ip| (uplink.id(), ip.into())));
             given.extend(chosen.ipv6.map(|ip| (uplink.id(), ip.into())));
-            let (network, ipv4, ipv6) = (network.id(), chosen.ipv4, chosen.ipv6);
+            let network = network.id();
+            let ipv4 = chosen.ipv4;
+            let ipv6 = chosen.ipv6;
             commands.push(NetworkCommand::AllocateUplink { network, ipv4, ipv6 });
         }
     }

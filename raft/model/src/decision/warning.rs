@@ -81,7 +81,8 @@ fn traffic_limits(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
             Some("suspend") => ", and its network traffic is blocked",
             Some(_) => "",
         };
-        let (name, entity) = (&project.name, format!("/1.0/projects/{}", project.name));
+        let name = &project.name;
+        let entity = format!("/1.0/projects/{}", project.name);
         let cause = Cause { kind: Kind::TrafficLimit, project: Some(name.clone()), entity, node: None };
         let advice = "raise the limit, or wait for the next month";
         found.insert(cause, format!("Project {name} has reached limits.traffic{effect}: {advice}"));
@@ -93,9 +94,12 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     let kept = state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
     for volume in kept {
         let Some(member) = state.members.get(&volume.owner) else { continue };
-        let (project, entity) = (Some(volume.project.clone()), format!("/1.0/{COLLECTION}/{}", volume.path()));
+        let project = Some(volume.project.clone());
+        let entity = format!("/1.0/{COLLECTION}/{}", volume.path());
         let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
-        let (name, pool, member) = (&volume.name, &volume.pool, &member.name);
+        let name = &volume.name;
+        let pool = &volume.pool;
+        let member = &member.name;
         let what = original(state, volume).unwrap_or_else(|| "a root disk or volume".into());
         let message = format!(
             "Storage volume {name} has {what} as it was on {member} before another member took over: look for \
@@ -127,7 +131,8 @@ fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for ((volume, backup_target), series) in state.series.iter() {
         let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
         let Some(volume) = state.volume(*volume) else { continue };
-        let (project, entity) = (volume.project(), volume.path());
+        let project = volume.project();
+        let entity = volume.path();
         let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
         // There may be several targets.
         let reported = found.entry(cause).or_default();

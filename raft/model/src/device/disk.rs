@@ -71,7 +71,8 @@ pub(super) const DRIVE: Need = Need {
 };
 
 pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let (path, source) = (PATH.text(properties), SOURCE.text(properties));
+    let path = PATH.text(properties);
+    let source = SOURCE.text(properties);
     let options = MountOptions::parse(properties)?;
     disk_io::check(properties, path)?;
     if path == Some("/") {
@@ -104,7 +105,8 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         return Err(bad(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
     }
     // The first releases stored any value. Whoever wrote one meant to protect the source.
-    let (source, readonly) = (source.to_owned(), READONLY.checked(properties).unwrap_or(true));
+    let source = source.to_owned();
+    let readonly = READONLY.checked(properties).unwrap_or(true);
     let required = REQUIRED.checked(properties)?;
     Ok(match path {
         Some(path) => Device::Mount(Mount { source, path: path.to_owned(), readonly, options, required }),

@@ -51,7 +51,8 @@ mod tests {
     #[test]
     fn one_limit_for_both_ways_takes_precedence() {
         let read = |pairs: &[(&str, &str)]| DiskLimits::of(&map(&[&[("type", "disk")][..], pairs].concat()));
-        let (slow, none) = (Some(1_000_000), DiskLimits::default());
+        let slow = Some(1_000_000);
+        let none = DiskLimits::default();
         let apart = [("limits.read", "1MB"), ("limits.write", "500iops")];
         assert_eq!(read(&apart), DiskLimits { read_bytes: slow, writes: Some(500), ..none });
         let both = DiskLimits { read_bytes: slow, written_bytes: slow, ..none };

@@ -77,7 +77,8 @@ const PROCESS: Need = Need {
 };
 
 pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let (listen, connect) = (endpoint(properties, &LISTEN)?, endpoint(properties, &CONNECT)?);
+    let listen = endpoint(properties, &LISTEN)?;
+    let connect = endpoint(properties, &CONNECT)?;
     if matches!(listen, Endpoint::Udp(_)) != matches!(connect, Endpoint::Udp(_)) {
         return Err(bad(CONNECT.name(), "must be udp if listen is, and only then"));
     }
@@ -139,7 +140,8 @@ fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> 
 
 /// Checks that each port leads to one port, and that there are not too many.
 fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), InvalidKey> {
-    let (from, to) = (listen.count(), connect.count());
+    let from = listen.count();
+    let to = connect.count();
     let ranges = |endpoint: &Endpoint| endpoint.ports().map(|ports| ports.ranges.clone());
     // A rule for a range can keep its ports, or lead them to one.
     let is_simple = nat && (to == 1 || ranges(listen) == ranges(connect));

@@ -253,7 +253,8 @@ fn a_firewall_leads_only_from_an_address_to_an_address() {
 #[test]
 fn many_ports_need_simple_rules() {
     let verdict = |ports: &str, to: &str, nat: &str| {
-        let (listen, connect) = (format!("udp:192.0.2.1:{ports}"), format!("udp:10.0.0.5:{to}"));
+        let listen = format!("udp:192.0.2.1:{ports}");
+        let connect = format!("udp:10.0.0.5:{to}");
         let mut device = map(TRANSLATED);
         device.extend(map(&[("listen", &*listen), ("connect", &*connect), ("nat", nat)]));
         parse(&device).map(drop).map_err(|wrong| wrong.key)

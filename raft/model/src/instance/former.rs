@@ -47,7 +47,8 @@ impl Spec {
 
 impl FormerRoot {
     pub(crate) fn of(spec: &Spec, epoch: Epoch) -> Self {
-        let (architecture, origin) = (spec.architecture.clone(), spec.origin.clone());
+        let architecture = spec.architecture.clone();
+        let origin = spec.origin.clone();
         FormerRoot { epoch, architecture, origin, image: spec.about_image() }
     }
 

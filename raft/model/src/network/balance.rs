@@ -121,7 +121,8 @@ impl Forward {
     pub fn mapped(&self) -> Vec<(Transport, u16, IpAddr, u16)> {
         let each = |port: &ForwardPort| {
             let pairs = pairs(&port.listen_port, &port.target_port).unwrap_or_default();
-            let (protocol, target) = (port.protocol, port.target_address);
+            let protocol = port.protocol;
+            let target = port.target_address;
             pairs.into_iter().map(move |(listen, to)| (protocol, listen, target, to))
         };
         self.ports.iter().flat_map(each).collect()

@@ -130,8 +130,10 @@ fn check_uplink(network: &Network) -> Outcome {
     if network.text(parent).is_none() {
         return Err(invalid(parent, "is missing: the interface of the members that leads out"));
     }
-    let (key4, key6) = (keys::uplink::IPV4_OVN_RANGES, keys::uplink::IPV6_OVN_RANGES);
-    let (v4, v6) = (network.ranges(&key4), network.ranges(&key6));
+    let key4 = keys::uplink::IPV4_OVN_RANGES;
+    let key6 = keys::uplink::IPV6_OVN_RANGES;
+    let v4 = network.ranges(&key4);
+    let v6 = network.ranges(&key6);
     match network.subnet4() {
         Some(subnet) => ranges_within(key4.name(), &v4, |ip| usable4(network, subnet, ip), subnet)?,
         None if v4.is_empty() => {}

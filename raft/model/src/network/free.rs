@@ -39,7 +39,9 @@ impl<'a> Free<'a> {
 
     /// Returns the next address that no interface has.
     pub(crate) fn take(&mut self, state: &ClusterState) -> Option<Ipv4Addr> {
-        let (network, subnet, taken) = (self.network, self.subnet, &mut self.taken);
+        let network = self.network;
+        let subnet = self.subnet;
+        let taken = &mut self.taken;
         let is_held = |ip: Ipv4Addr| state.address_holders.contains_key(&(network.id(), IpAddr::V4(ip)));
         let mut candidates = self.rest.by_ref().map(Ipv4Addr::from);
         candidates.find(|ip| subnet::usable4(network, subnet, *ip) && !is_held(*ip) && taken.insert(*ip))

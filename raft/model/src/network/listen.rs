@@ -49,7 +49,8 @@ pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<()
     for instance in state.instances.values() {
         for port in port::of(state, instance) {
             if port.logical.external_routes.iter().any(|net| net.contains(&ip)) {
-                let (device, instance) = (&port.device, &instance.name);
+                let device = &port.device;
+                let instance = &instance.name;
                 return Err(if network.project.is_default() || port.network.project == network.project {
                     format!("{ip} is routed to device {device} of instance {instance}")
                 } else {
@@ -163,7 +164,8 @@ mod tests {
         let network = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
         let verdict = |listen: &str, protocol, listen_port: &str, rest: &[(&str, &str)]| {
             let listen: IpAddr = listen.parse().unwrap();
-            let (description, target_port) = (String::new(), String::new());
+            let description = String::new();
+            let target_port = String::new();
             let port = ForwardPort {
                 description: description.clone(),
                 protocol,

@@ -57,7 +57,7 @@ pub(crate) fn on(
     if let Some(key) = device.filter.omitted() {
         return bad(key, "none only works on bridges: use a network without such addresses".into());
     }
-    fits(network, (device.ipv4, device.ipv6))?;
+    fits(network, device.ipv4, device.ipv6)?;
     let logical = &device.logical;
     if let Some(missing) = logical.acls.iter().find(|name| !state.acls.contains_key(&network.beside((*name).clone()))) {
         return bad(KEYS[0], format!("there is no network ACL {missing}"));
@@ -66,7 +66,7 @@ pub(crate) fn on(
 }
 
 /// Checks that fixed addresses are ones that the network can assign.
-fn fits(network: &Network, (ipv4, ipv6): (Option<Ipv4Addr>, Option<Ipv6Addr>)) -> Result<(), InvalidKey> {
+fn fits(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Result<(), InvalidKey> {
     let bad = |key: &str, why: String| Err(InvalidKey { key: key.into(), why });
     let name = &network.name;
     if let Some(ip) = ipv4 {

@@ -72,7 +72,8 @@ pub(super) fn kind(network: &Network) -> Outcome {
         NetworkKind::Ovn => Ok(()),
         NetworkKind::Bridge | NetworkKind::Physical if network.project.is_default() => Ok(()),
         kind @ (NetworkKind::Bridge | NetworkKind::Physical) => {
-            let (kind, project) = (kind.as_str(), network.project.as_str());
+            let kind = kind.as_str();
+            let project = network.project.as_str();
             Err(invalid("type", format!("networks of type {kind} are not allowed in project {project:?}: use ovn")))
         }
     }

@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn keys_that_do_not_go_together_are_refused() {
-        let (gre, remote) = (("tunnel.a.protocol", "gre"), ("tunnel.a.remote", "192.0.2.2"));
+        let gre = ("tunnel.a.protocol", "gre");
+        let remote = ("tunnel.a.remote", "192.0.2.2");
         for (config, key) in [
             (&[gre, ("tunnel.a.id", "5")][..], "tunnel.a.id"),
             (&[remote, ("tunnel.a.group", "239.0.0.5")], "tunnel.a.group"),

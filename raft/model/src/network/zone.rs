@@ -63,7 +63,9 @@ pub struct ZonePeer {
 impl Zone {
     /// Returns a zone that has no records and has not been applied yet.
     pub fn new(name: ZoneName, project: ProjectName) -> Self {
-        let (description, config, records) = (String::new(), BTreeMap::new(), BTreeMap::new());
+        let description = String::new();
+        let config = BTreeMap::new();
+        let records = BTreeMap::new();
         Zone { name, project, description, config, records, generation: Generation(1) }
     }
 

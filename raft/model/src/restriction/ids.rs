@@ -22,14 +22,16 @@ pub(super) fn allowed(project: &Project, owner: &str, config: &Config) -> Result
             IdKind::User => (project::RESTRICTED_IDMAP_UID, &users, "users"),
             IdKind::Group => (project::RESTRICTED_IDMAP_GID, &groups, "groups"),
         };
-        let (first, last) = (ids.host, ids.host + ids.count - 1);
+        let first = ids.host;
+        let last = ids.host + ids.count - 1;
         let has_all = |range: &RangeInclusive<u32>| range.contains(&first) && range.contains(&last);
         if open.iter().flatten().any(has_all) {
             continue;
         }
         let open = key.text(&project.config).map_or_else(|| format!("no {what}"), |list| format!("{what} {list}"));
         let found = if first == last { first.to_string() } else { format!("{first}-{last}") };
-        let (name, raw) = (project.name.as_str(), instance::RAW_IDMAP);
+        let name = project.name.as_str();
+        let raw = instance::RAW_IDMAP;
         let why = format!("project {name:?} allows {open} of the host, but {raw} of {owner} has {found}");
         return Err(invalid(key.name(), why));
     }

@@ -46,10 +46,12 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
 /// Checks the routes of an instance on bridges. They change the routing table of a member, so each must be listed.
 pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
     for route in state.bridge_routes(instance) {
-        let (bridge, subnet) = (route.bridge.name.as_str(), route.subnet);
+        let bridge = route.bridge.name.as_str();
+        let subnet = route.subnet;
         let mut open = list(project, SUBNETS).into_iter().flatten().filter_map(uplink_subnet);
         if !open.any(|(name, all)| name == bridge && all.contains(&subnet)) {
-            let (project, instance) = (project.name.as_str(), instance.name.as_str());
+            let project = project.name.as_str();
+            let instance = instance.name.as_str();
             let why = format!("project {project:?} needs {bridge}:{subnet} for the route of instance {instance:?}");
             return Err(invalid(SUBNETS, why));
         }

@@ -11,7 +11,7 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, Volu
 impl ClusterState {
     /// Returns the volumes that would move along with an instance to another member, given its project and spec there:
     /// those that are attached now and stay attached.
-    pub fn volumes_to_move(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&CustomVolume> {
+    pub fn volumes_to_move(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Vec<&CustomVolume> {
         let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
         if self.volumes.is_empty() {
@@ -21,7 +21,8 @@ impl ClusterState {
             let disks = self.volume_disks(project, spec);
             disks.iter().filter_map(|(_, disk)| self.volume_on(owner, project, disk)).collect()
         };
-        let (mut kept, had) = (volumes(project, spec), volumes(&instance.project, &instance.spec));
+        let mut kept = volumes(project, spec);
+        let had = volumes(&instance.project, &instance.spec);
         kept.retain(|volume| had.iter().any(|held| held.id == volume.id));
         // Several devices may show parts of one volume.
         kept.sort_by_key(|volume| volume.id);
@@ -88,9 +89,10 @@ impl ClusterState {
     }
 
     /// Says why a running virtual machine cannot keep its memory in a move that gives it this project and spec.
-    pub fn volume_that_stops(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Option<String> {
+    pub fn volume_that_stops(&self, instance: &Instance, project: &ProjectName, spec: &Spec) -> Option<String> {
         let (owner, _) = instance.placement.owner().filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
-        let (carried, planned) = (self.volumes_to_move(instance, (project, spec)), self.volume_disks(project, spec));
+        let carried = self.volumes_to_move(instance, project, spec);
+        let planned = self.volume_disks(project, spec);
         self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
             let volume = self.volume_on(owner, &instance.project, &device.1)?;
             let name = &volume.name;

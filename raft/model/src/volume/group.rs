@@ -48,7 +48,7 @@ impl<'a> InstanceGroup<'a> {
 impl ClusterState {
     /// Returns the storage volumes that an instance has on its member.
     pub fn volumes_of(&self, instance: &Instance) -> Vec<&CustomVolume> {
-        self.volumes_to_move(instance, (&instance.project, &instance.spec))
+        self.volumes_to_move(instance, &instance.project, &instance.spec)
     }
 
     /// Returns the group of an instance. Below level 10, that is the instance alone.
@@ -65,7 +65,8 @@ impl ClusterState {
         if self.feature_level < LEVEL_10 || self.volumes.is_empty() {
             return InstanceGroup::alone(instance);
         }
-        let (mut instances, mut volumes) = (BTreeMap::from([(instance.id, instance)]), BTreeMap::new());
+        let mut instances = BTreeMap::from([(instance.id, instance)]);
+        let mut volumes = BTreeMap::new();
         let mut pending = self.volumes_of(instance);
         while let Some(volume) = pending.pop() {
             if volumes.insert(volume.id, volume).is_some() {

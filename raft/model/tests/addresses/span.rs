@@ -86,7 +86,8 @@ fn the_usual_filter_of_restricted_projects_covers_assigned_addresses() {
     project.config =
         map(&[("features.profiles", "false"), ("restricted", "true"), ("restricted.devices.nic.filtering", "mac")]);
     world.ok(Command::Project(ProjectCommand::Add(project)));
-    let (project, guest) = (ProjectName::new("walled").unwrap(), instance("a", nic(&[])));
+    let project = ProjectName::new("walled").unwrap();
+    let guest = instance("a", nic(&[]));
     let filters = |world: &World| {
         let devices = world.0.parsed_devices(&project, &guest.spec);
         devices.iter().find_map(|(_, device)| device.nic().map(|nic| (nic.filter.ipv4, nic.filter.ipv6)))

@@ -121,7 +121,8 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
                 name: if d % 4 == 0 { instance_name(d) } else { chosen.map_or(instance_name(d), |i| i.name.clone()) },
                 spec: if e % 4 == 0 { spec(c, d) } else { chosen.map_or(spec(c, d), |i| i.spec.clone()) },
             });
-            let (to, expect) = ((b % 3 != 0).then(|| node(b / 3)), (a % 8 == 0).then_some(Generation(1)));
+            let to = (b % 3 != 0).then(|| node(b / 3));
+            let expect = (a % 8 == 0).then_some(Generation(1));
             if chosen.is_some_and(Instance::runs) {
                 InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: c > b }
             } else {

@@ -11,7 +11,8 @@ use basalt_model::{ClusterState, NodeId, ProjectName, Timestamp};
 use crate::apply::values::{announcement, fingerprint, group, member, member_name, node, pick, project, token_id};
 
 pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5], at: Timestamp) -> MemberCommand {
-    let (id, name) = (node(a), group(b));
+    let id = node(a);
+    let name = group(b);
     match kind {
         3 | 13 => {
             let token = state.tokens.values().nth(usize::from(a % 2)).filter(|_| b % 8 != 0);

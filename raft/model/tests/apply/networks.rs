@@ -50,7 +50,8 @@ pub(crate) fn network_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [
     let name = |text: &str| NetworkName::new(text).unwrap();
     let net = owned(state, name(if a % 2 == 0 { "net0" } else { "net1" }), a / 2);
     let ip = |by: u8| *pick(&["10.3.0.2", "10.3.0.5", "10.3.0.7", "192.0.2.10", "192.0.2.11"], by);
-    let (description, expect) = (String::new(), expect(e));
+    let description = String::new();
+    let expect = expect(e);
     let mut chosen = basalt_model::decision::address::wanted(state).into_iter();
     match kind {
         62 if b % 2 == 0 => {
@@ -100,21 +101,24 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
         .unwrap();
     let target = pick(&["10.3.0.2", "10.3.0.2", "10.1.0.4", "10.3.0.4", "10.9.0.1"], c).parse().unwrap();
     let peer = || PeerName::new(*pick(&["p", "q"], b)).unwrap();
-    let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(9));
+    let description = String::new();
+    let config = BTreeMap::new();
+    let generation = Generation(9);
     let expect = if d % 2 == 0 { Expect::Absent } else { Expect::Present(expect(e)) };
     // Something to remove, more often than chance would find it.
     let some = |of: fn(&Network) -> Option<std::net::IpAddr>| {
         state.networks.values().filter(|_| a % 2 == 0).find_map(|n| Some((n.id(), of(n)?)))
     };
-    let (protocol, port) =
-        (*pick(&[Transport::Tcp, Transport::Udp], e), pick(&["80", "80-82", "x"], e / 2).to_string());
+    let protocol = *pick(&[Transport::Tcp, Transport::Udp], e);
+    let port = pick(&["80", "80-82", "x"], e / 2).to_string();
     Command::Network(match kind {
         68 if d % 4 == 3 => {
             let (network, listen) = some(|n| n.forwards.keys().next().copied()).unwrap_or((network, listen));
             NetworkCommand::RemoveForward { network, listen }
         }
         68 => {
-            let (listen_port, target_port) = (port, String::new());
+            let listen_port = port;
+            let target_port = String::new();
             let ports = vec![ForwardPort {
                 description: String::new(),
                 protocol,
@@ -130,7 +134,8 @@ pub(crate) fn beside_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u
             NetworkCommand::RemoveBalancer { network, listen }
         }
         69 => {
-            let (name, target_port) = ("b".to_owned(), String::new());
+            let name = "b".to_owned();
+            let target_port = String::new();
             let backends = vec![Backend { name, description: String::new(), target_port, target_address: target }];
             let target_backend = vec![pick(&["b", "b", "c"], c).to_string()];
             let ports = vec![BalancerPort { description: String::new(), protocol, listen_port: port, target_backend }];
@@ -209,7 +214,9 @@ pub(crate) fn zone_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
                 let (kind, value) = *pick(&[("A", "192.0.2.9"), ("CNAME", "www"), ("TXT", "x"), ("A", "x")], by);
                 Entry { kind: kind.into(), ttl: u32::from(by), value: value.into() }
             };
-            let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(9));
+            let description = String::new();
+            let config = BTreeMap::new();
+            let generation = Generation(9);
             let entries = [entry(c), entry(c / 4)].into_iter().take(1 + usize::from(b % 4 == 3)).collect();
             let record = Box::new(zone::Record { name: record, description, config, entries, generation });
             // Mostly of a zone that is there.

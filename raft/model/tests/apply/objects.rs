@@ -61,7 +61,8 @@ pub(crate) fn image_command(state: &ClusterState, kind: u8, [a, b, c]: [u8; 3]) 
 }
 
 pub(crate) fn profile_command(kind: u8, [a, b, c, d, e]: [u8; 5]) -> ProfileCommand {
-    let (project, name) = (project(a), profile(b));
+    let project = project(a);
+    let name = profile(b);
     match kind {
         39 => ProfileCommand::Add(Profile {
             project,
@@ -137,7 +138,9 @@ pub(crate) fn other_command(kind: u8, [a, b, c, d]: [u8; 4]) -> Command {
             if d % 4 == 0 {
                 config.insert("security.acls".into(), pick(&["web", "db", "web,db"], a).to_string());
             }
-            let (name, expect, description) = (InProject::in_default(network(a)), expect(b), String::new());
+            let name = InProject::in_default(network(a));
+            let expect = expect(b);
+            let description = String::new();
             Command::Network(NetworkCommand::Update { name, expect, description, config })
         }
         47 if b % 2 == 0 => Command::Network(NetworkCommand::Remove(InProject::in_default(network(a)))),

@@ -36,7 +36,8 @@ pub(crate) fn begun() -> ClusterState {
 pub(crate) fn inhabited() -> ClusterState {
     let mut state = begun();
     let mut fresh = instance(&state, [0, 0, 0, 1, 2]);
-    let (id, snapshot) = (fresh.id, SnapshotId(Uuid::from_u128(1)));
+    let id = fresh.id;
+    let snapshot = SnapshotId(Uuid::from_u128(1));
     fresh.run = Run::stopped();
     let report = Report {
         epoch: Epoch(1),
@@ -47,7 +48,9 @@ pub(crate) fn inhabited() -> ClusterState {
         reason: None,
         at: Timestamp(1),
     };
-    let (name, at, expires_at) = (SnapshotName::new("s0").unwrap(), Timestamp(1), Timestamp::NEVER);
+    let name = SnapshotName::new("s0").unwrap();
+    let at = Timestamp(1);
+    let expires_at = Timestamp::NEVER;
     for command in [
         Command::Instance(InstanceCommand::Create(Box::new(fresh))),
         Command::Instance(InstanceCommand::Place { id, node: NodeId(1), epoch: Epoch(1) }),
@@ -65,7 +68,8 @@ pub(crate) fn paired() -> ClusterState {
     let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     let first = state.instances.values().next().unwrap().clone();
     let second = Instance { run: Run::stopped(), ..instance(&state, [1, 0, 1, 1, 2]) };
-    let (id, report) = (second.id, first.report.unwrap());
+    let id = second.id;
+    let report = first.report.unwrap();
     for command in [
         InstanceCommand::Create(Box::new(second)),
         InstanceCommand::Place { id, node: NodeId(1), epoch: Epoch(1) },

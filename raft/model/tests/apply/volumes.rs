@@ -121,8 +121,9 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
             let Some((source, copy, snapshots)) = copy(state, to, [b, c, d], at) else {
                 return VolumeCommand::Create { volume: Box::new(new), snapshots: Vec::new() };
             };
-            let (content, project, owner) =
-                (source.content, source.project, if e % 4 == 0 { new.owner } else { source.owner });
+            let content = source.content;
+            let project = source.project;
+            let owner = if e % 4 == 0 { new.owner } else { source.owner };
             let origin = Origin::Copy(Box::new(copy));
             VolumeCommand::Create {
                 volume: Box::new(CustomVolume { content, project, owner, origin, ..new }),
@@ -221,12 +222,14 @@ fn user_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) 
         }
         return Command::Instance(InstanceCommand::UpdateSpec { id: found.id, expect: None, spec: Box::new(spec) });
     }
-    let (project, name) = (ProjectName::default_project(), ProfileName::default_profile());
+    let project = ProjectName::default_project();
+    let name = ProfileName::default_profile();
     let mut devices = state.profiles.get(&(project.clone(), name.clone())).unwrap().devices.clone();
     match d % 2 {
         0 => drop(devices.remove("shared")),
         _ => drop(devices.insert("shared".into(), properties)),
     }
-    let (description, config) = (String::new(), BTreeMap::new());
+    let description = String::new();
+    let config = BTreeMap::new();
     Command::Profile(ProfileCommand::Update { project, name, expect: None, description, config, devices })
 }

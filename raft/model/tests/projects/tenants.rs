@@ -32,7 +32,9 @@ fn change(id: &str, address: &str, nat: &str) -> Command {
 }
 
 fn forward(listen: &str) -> Command {
-    let (listen, description, generation) = (listen.parse().unwrap(), String::new(), Generation(1));
+    let listen = listen.parse().unwrap();
+    let description = String::new();
+    let generation = Generation(1);
     let forward = Forward { listen, description, config: map(&[]), ports: Vec::new(), generation };
     Command::Network(NetworkCommand::PutForward {
         network: key("own/lan"),
@@ -49,7 +51,8 @@ fn used(world: &World, of: &str, word: &str) -> u64 {
 #[test]
 fn addresses_on_an_uplink_are_counted() {
     let mut world = world();
-    let (v4, v6) = ("limits.networks.uplink_ips.ipv4.up0", "limits.networks.uplink_ips.ipv6.up0");
+    let v4 = "limits.networks.uplink_ips.ipv4.up0";
+    let v6 = "limits.networks.uplink_ips.ipv6.up0";
     world.ok(update_project("own", &[OWN, (v4, "6"), (v6, "2")]));
     world.ok(translated("other/lan", "10.2.0.1/24"));
     world.ok(translated("own/lan", "10.1.0.1/24"));
@@ -74,7 +77,8 @@ fn addresses_on_an_uplink_are_counted() {
 
 #[test]
 fn projects_may_have_the_same_subnet_behind_nat() {
-    let (mut world, same) = (world(), "10.1.0.1/24");
+    let mut world = world();
+    let same = "10.1.0.1/24";
     world.ok(translated("own/lan", same));
     let mut older = World(ClusterState { feature_level: 2, ..world.0.clone() });
     assert!(older.refused(translated("other/lan", same)).contains("overlaps"));
@@ -95,7 +99,8 @@ fn projects_may_have_the_same_subnet_behind_nat() {
 
 #[test]
 fn no_router_reaches_a_subnet_twice() {
-    let (mut world, same) = (world(), "10.1.0.1/24");
+    let mut world = world();
+    let same = "10.1.0.1/24";
     for (id, address) in [("own/lan", same), ("other/lan", same), ("hub", "10.9.0.1/24")] {
         world.ok(translated(id, address));
     }

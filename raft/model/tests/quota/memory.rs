@@ -17,7 +17,9 @@ fn running(level: u32, limit: &str) -> ClusterState {
     let mut state = begun(level);
     let spec = Spec { kind: Kind::VirtualMachine, ..spec(&[("limits.memory", "68MiB")]) };
     let vm = Instance { id: ID, project: p(), spec, ..testing::instance("v1") };
-    let (generation, request, phase) = (vm.generation, vm.run.request, Phase::Running);
+    let generation = vm.generation;
+    let request = vm.run.request;
+    let phase = Phase::Running;
     let report = Report { epoch: EPOCH, generation, phase, made: true, request, reason: None, at: AT };
     for command in [
         profile(&[], &ROOT),
@@ -36,7 +38,8 @@ fn run(intent: Intent, memory: Memory) -> Command {
 }
 
 fn snapshot(number: u128) -> Command {
-    let (id, name) = (SnapshotId(Uuid::from_u128(number)), SnapshotName::new(format!("s{number}")).unwrap());
+    let id = SnapshotId(Uuid::from_u128(number));
+    let name = SnapshotName::new(format!("s{number}")).unwrap();
     Command::Snapshot(SnapshotCommand::CreateWithMemory {
         instance: ID,
         id,
@@ -72,7 +75,8 @@ fn a_stateful_stop_counts_with_the_size_that_it_was_requested_with() {
 /// Settles the latest request like the owner, which first records the name of the saved memory.
 fn report(state: &mut ClusterState, phase: Phase, memory: Option<Uuid>) {
     let vm = state.instances.get(&ID).unwrap();
-    let (generation, request) = (vm.generation, vm.run.request);
+    let generation = vm.generation;
+    let request = vm.run.request;
     let report = Report { epoch: EPOCH, generation, phase, made: true, request, reason: None, at: AT };
     let set = [("volatile.last_state.memory".to_owned(), memory.map(|name| name.to_string()))].into();
     for command in

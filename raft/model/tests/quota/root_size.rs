@@ -24,9 +24,13 @@ fn tenant(kind: Kind, pool: PoolKind) -> ClusterState {
     let mut state = begun(LEVEL_10);
     state.pools.get_mut(&PoolName::new("default").unwrap()).unwrap().kind = pool;
     let made = Instance { id: ID, project: p(), spec: Spec { kind, ..spec(&[]) }, ..testing::instance("c") };
-    let (epoch, generation, request, at) = (Epoch(1), made.generation, made.run.request, Timestamp(1));
+    let epoch = Epoch(1);
+    let generation = made.generation;
+    let request = made.run.request;
+    let at = Timestamp(1);
     let report = Report { epoch, generation, phase: Phase::Running, made: true, request, reason: None, at };
-    let (name, expires_at) = (SnapshotName::new("s").unwrap(), Timestamp::NEVER);
+    let name = SnapshotName::new("s").unwrap();
+    let expires_at = Timestamp::NEVER;
     for command in [
         profile(&[], &root("200MiB")),
         quota(true, "300MiB"),

@@ -163,8 +163,10 @@ fn backups_are_limited() {
     let volume = made(&mut state, "data").id;
     let id = |number| SnapshotId(Uuid::from_u128(number));
     let back_up = |number| {
-        let (name, options) = (BackupName::new(format!("b{number}")).unwrap(), Default::default());
-        let (at, expires_at) = (Timestamp(1), Timestamp::NEVER);
+        let name = BackupName::new(format!("b{number}")).unwrap();
+        let options = Default::default();
+        let at = Timestamp(1);
+        let expires_at = Timestamp::NEVER;
         Command::Backup(BackupCommand::Create { volume, id: id(number), name, options, at, expires_at })
     };
     state.apply(&back_up(1)).unwrap();
@@ -198,9 +200,12 @@ fn a_disk_that_a_lost_member_has_kept_counts_once_it_is_used() {
 
 #[test]
 fn snapshots_of_shared_volumes_count_for_the_default_project() {
-    let (mut state, default) = (begun(LEVEL_10), ProjectName::default_project());
+    let mut state = begun(LEVEL_10);
+    let default = ProjectName::default_project();
     let data = CustomVolume { project: default.clone(), ..volume("data") };
-    let (id, epoch, at) = (InstanceId(Uuid::from_u128(1)), data.epoch, Timestamp(1));
+    let id = InstanceId(Uuid::from_u128(1));
+    let epoch = data.epoch;
+    let at = Timestamp(1);
     let mut spec = Box::new(spec(&[]));
     let disk = map(&[("type", "disk"), ("path", "/mnt"), ("pool", "default"), ("source", "data")]);
     spec.devices.insert("data".into(), disk);

@@ -31,7 +31,8 @@ pub(super) fn nic(state: &ClusterState) -> device::Nic {
 #[test]
 fn backup_targets_and_standby_copies_can_be_restricted() {
     let mut state = begun(LEVEL_10);
-    let (foreign, copy) = (("backups.target", "other"), ("replication.targets", "1"));
+    let foreign = ("backups.target", "other");
+    let copy = ("replication.targets", "1");
     state.apply(&restrict(&[])).unwrap();
     state.apply(&create(1, &[foreign, copy])).unwrap();
     state.apply(&set(1, &[("backups.target", "nas"), ("replication.targets", "0")])).unwrap();
@@ -55,7 +56,8 @@ fn rate_ceilings_are_the_default_and_cannot_be_lifted() {
     let ceilings = [("restricted.devices.nic.limit", "10Mbit"), ("restricted.devices.disk.limit", "10MB")];
     state.apply(&restrict(&ceilings)).unwrap();
     assert!(state.instances.get(&ID).unwrap().generation > before, "its owner must apply them");
-    let (low, most) = (Some(1_000_000), Some(10_000_000));
+    let low = Some(1_000_000);
+    let most = Some(10_000_000);
     for (own, expected) in [
         (&[][..], (most, most)),
         (&[("limits.max", "1Gbit"), ("limits.ingress", "1Mbit")], (most, most)),
@@ -79,7 +81,8 @@ fn rate_ceilings_are_the_default_and_cannot_be_lifted() {
 
 #[test]
 fn no_container_escapes_a_disk_ceiling_on_zfs() {
-    let (mut state, key) = (begun(LEVEL_10), "restricted.devices.disk.limit");
+    let mut state = begun(LEVEL_10);
+    let key = "restricted.devices.disk.limit";
     state.apply(&Command::Pool(PoolCommand::Add(Pool { kind: PoolKind::Zfs, ..testing::pool("tank") }))).unwrap();
     state.apply(&profile(&[], &[("type", "disk"), ("path", "/"), ("pool", "tank")])).unwrap();
     state.apply(&restrict(&[(key, "10MB")])).unwrap();

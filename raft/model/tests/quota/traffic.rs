@@ -31,7 +31,8 @@ fn the_action_lasts_until_the_limit_is_raised_or_the_month_ends() {
     state.apply(&set_nic(&[("limits.ingress", "5kbit")])).unwrap();
     state.apply(&bound(&[(KEY, "100")])).unwrap();
     assert!(matches!(state.apply(&record(&state, Some(99))), Err(Rejected::Stale(_))));
-    let (own, late) = ([Some(5000), None], record(&state, Some(150)));
+    let own = [Some(5000), None];
+    let late = record(&state, Some(150));
     assert_eq!(effect(&state), (own, false));
     state.apply(&late).unwrap();
     assert_eq!(effect(&state), (own, true));

@@ -19,7 +19,9 @@ fn with_b() -> World {
     world.create("b", Origin::Empty);
     world.report(id("b"), 1, 0);
     let name = SnapshotName::new("theirs").unwrap();
-    let (instance, shot, at) = (id("b"), shot(50), Timestamp(5));
+    let instance = id("b");
+    let shot = shot(50);
+    let at = Timestamp(5);
     let take = SnapshotCommand::Create { instance, id: shot, name, at, expires_at: Timestamp::NEVER };
     world.ok(Command::Snapshot(take));
     world.ok(Command::Snapshot(SnapshotCommand::Taken { instance, id: shot, epoch: Epoch(1), size: 1 }));
@@ -153,7 +155,8 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         world.0.instances.get_mut(&id("b")).unwrap().spec.config.extend([about]);
         world.snapshot(1);
         world.snapshot(2);
-        let (instance, name) = (id("a"), SnapshotName::new("theirs").unwrap());
+        let instance = id("a");
+        let name = SnapshotName::new("theirs").unwrap();
         world.ok(Command::Snapshot(SnapshotCommand::Rename { instance, id: shot(1), name: name.clone() }));
         assert!(matches!(world.refused(refresh(&[(50, 51)], &[])), Rejected::AlreadyExists { .. }));
         world.ok(refresh(&[(50, 51)], &[1]));
@@ -171,7 +174,9 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         // The owner's report on an earlier request ends nothing.
         world.report(id("a"), 1, 0);
         assert!(world.get("a").made() && !world.get("a").settled() && !world.0.copies.is_empty());
-        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(9));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let at = Timestamp(9);
         let report =
             Report { epoch, generation, phase: Phase::Stopped, made: true, request: 1, reason: failed.clone(), at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
@@ -195,7 +200,8 @@ fn a_refresh_may_come_from_outside() {
         let theirs = world.0.snapshots.get(&(id("b"), shot(50))).unwrap();
         let sent = Snapshot { id: shot(51), volume: id("a").into(), stage: Stage::Pending, ..theirs.clone() };
         let receive = |request, obsolete: &[u128]| {
-            let (id, snapshots) = (id("a"), vec![sent.clone()]);
+            let id = id("a");
+            let snapshots = vec![sent.clone()];
             let obsolete = obsolete.iter().copied().map(shot).collect();
             Command::Instance(InstanceCommand::Receive { id, request, snapshots, obsolete })
         };
@@ -208,7 +214,9 @@ fn a_refresh_may_come_from_outside() {
         world.ok(receive(1, &[1]));
         world.busy(receive(2, &[]), "must be stopped");
         assert!(world.0.copies.is_empty(), "nothing here is its source");
-        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(9));
+        let epoch = Epoch(1);
+        let generation = Generation(1);
+        let at = Timestamp(9);
         let report =
             Report { epoch, generation, phase: Phase::Stopped, made: true, request: 1, reason: failed.clone(), at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));

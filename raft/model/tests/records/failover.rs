@@ -51,7 +51,8 @@ fn take_over(name: &str, epoch: u64, to: NodeId, round: Round) -> Command {
 /// The second member has made the disk of its copy, with these snapshots.
 fn complete(target_epoch: u64, snapshots: &[u128]) -> Command {
     let snapshots = snapshots.iter().copied().map(shot).collect();
-    let (target_epoch, at) = (Epoch(target_epoch), Timestamp(9));
+    let target_epoch = Epoch(target_epoch);
+    let at = Timestamp(9);
     Command::Failover(FailoverCommand::Complete { id: id("a"), target_epoch, snapshots, at })
 }
 
@@ -121,7 +122,10 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
         let mut world = copied();
         world.ok(run(if is_paused { Intent::Frozen } else { Intent::Stopped }));
         world.phase(if is_paused { Phase::Frozen } else { Phase::Stopped }, 2);
-        let (origin, target, stage, order) = (A, Target::Any, Stage::Idle, Timestamp(1));
+        let origin = A;
+        let target = Target::Any;
+        let stage = Stage::Idle;
+        let order = Timestamp(1);
         let evacuation = Evacuation { origin, target, starts: true, stage, order, failed: None };
         world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation =
             if is_paused { None } else { Some(evacuation) };
@@ -142,7 +146,9 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
 #[test]
 fn an_evacuation_is_over_if_its_member_takes_over() {
     let mut world = copied();
-    let (target, stage, order) = (only(&world, B), Stage::Idle, Timestamp(1));
+    let target = only(&world, B);
+    let stage = Stage::Idle;
+    let order = Timestamp(1);
     let evacuation = Evacuation { origin: B, target: target.clone(), starts: true, stage, order, failed: None };
     world.0.instances.get_mut(&id("a")).unwrap().pending.evacuation = Some(evacuation);
     world.ok(guard("a", 1));
@@ -156,7 +162,10 @@ fn an_evacuation_is_over_if_its_member_takes_over() {
 fn a_guest_that_was_stopped_to_be_moved_is_to_run() {
     let mut web = testing::instance("web");
     for (starts, moves, expected) in [(true, true, true), (false, true, false), (true, false, false)] {
-        let (origin, target, stage, order) = (A, Target::Any, Stage::Leaving { from: A, moves }, Timestamp(1));
+        let origin = A;
+        let target = Target::Any;
+        let stage = Stage::Leaving { from: A, moves };
+        let order = Timestamp(1);
         web.pending.evacuation = Some(Evacuation { origin, target, starts, stage, order, failed: None });
         assert_eq!(web.is_to_run(), expected, "it starts: {starts}, it moves: {moves}");
     }
@@ -169,7 +178,8 @@ fn a_restore_fails_if_its_member_is_lost() {
     let before = world.get("a").spec.clone();
     let mut spec = Box::new(before.clone());
     spec.config = testing::map(&[("user.when", "then")]);
-    let (a, stop) = (id("a"), StopMode::default());
+    let a = id("a");
+    let stop = StopMode::default();
     world.ok(Command::Instance(InstanceCommand::Restore { id: a, snapshot: shot(1), spec, stop }));
     world.ok(guard("a", 1));
     world.ok(take_over("a", 1, B, ROUND));
@@ -212,7 +222,8 @@ fn a_refresh_fails_if_its_member_is_lost() {
 fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
     let mut world = World::new();
     let kept = CustomVolume { origin: volume::Origin::Abandoned, ..testing::volume("p", "a-lost-1") };
-    let (id, volume) = (kept.id, Box::new(kept));
+    let id = kept.id;
+    let volume = Box::new(kept);
     let create = Command::Volume(VolumeCommand::Create { volume, snapshots: Vec::new() });
     world.0.feature_level = 2;
     assert!(matches!(world.refused(create.clone()), Rejected::FeatureLevel { .. }));

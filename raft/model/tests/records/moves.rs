@@ -143,7 +143,8 @@ fn a_move_that_was_planned_for_another_generation_is_refused() {
         panic!("a move");
     };
     let moves = |expect| {
-        let (plan, expect) = (plan.clone(), Some(Generation(expect)));
+        let plan = plan.clone();
+        let expect = Some(Generation(expect));
         Command::Instance(InstanceCommand::Move { id, to, plan, expect })
     };
     assert!(matches!(world.refused(moves(2)), Rejected::Changed { .. }));
@@ -174,7 +175,8 @@ fn running() -> World {
 }
 
 fn relocate_running(world: &World, to: NodeId) -> Command {
-    let (id, plan) = (id("a"), Box::new(world.plan()));
+    let id = id("a");
+    let plan = Box::new(world.plan());
     Command::Instance(InstanceCommand::MoveRunning {
         id,
         to: Some(to),
@@ -297,7 +299,8 @@ fn the_members_with_copies_are_others_than_the_owner() {
     assert!(matches!(world.refused(keep(&[A, B])), Rejected::Stale(_)), "its home");
     assert!(matches!(world.refused(keep(&[NodeId(9)])), Rejected::NotFound { .. }));
     world.ok(keep(&[B]));
-    let (copy, pool) = (VolumeId::standby(id("a"), B), PoolName::new("p").unwrap());
+    let copy = VolumeId::standby(id("a"), B);
+    let pool = PoolName::new("p").unwrap();
     assert!(world.0.keeps_standby(B, copy, &pool));
     assert!(!world.0.keeps_standby(A, copy, &pool) && !world.0.keeps_standby(B, id("a").into(), &pool));
     // Once it is placed there, a scan of the pools finds that the copy is orphaned.
@@ -312,7 +315,8 @@ fn the_members_with_copies_are_others_than_the_owner() {
 #[test]
 fn a_copy_stays_while_the_owner_of_its_instance_is_offline() {
     let mut world = World::new();
-    let (copy, pool) = (VolumeId::standby(id("a"), B), PoolName::new("p").unwrap());
+    let copy = VolumeId::standby(id("a"), B);
+    let pool = PoolName::new("p").unwrap();
     for (health, stays) in [(Health::Offline { since: Timestamp(1) }, true), (Health::Online, false)] {
         world.ok(Command::Member(MemberCommand::SetHealth { id: A, health }));
         assert_eq!(world.0.keeps_standby(B, copy, &pool), stays, "{health:?}: another member was chosen");

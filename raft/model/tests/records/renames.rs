@@ -30,7 +30,8 @@ fn worlds() -> [(World, &'static str); 2] {
 #[test]
 fn projects_and_targets_follow_a_group() {
     const KEY: &str = "restricted.cluster.groups";
-    let (group, project) = (|name: &str| GroupName::new(name).unwrap(), ProjectName::default_project());
+    let group = |name: &str| GroupName::new(name).unwrap();
+    let project = ProjectName::default_project();
     for (mut world, expected) in worlds() {
         world.ok(Command::Member(MemberCommand::AddGroup(Group {
             name: group("old"),

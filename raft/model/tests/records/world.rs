@@ -61,15 +61,15 @@ impl World {
     }
 
     pub(crate) fn report(&mut self, id: InstanceId, epoch: u64, request: u64) {
-        self.notify(id, epoch, (Phase::Stopped, request));
+        self.notify(id, epoch, Phase::Stopped, request);
     }
 
     /// The first owner reports the phase of `a` after a request.
     pub(crate) fn phase(&mut self, phase: Phase, request: u64) {
-        self.notify(id("a"), 1, (phase, request));
+        self.notify(id("a"), 1, phase, request);
     }
 
-    fn notify(&mut self, id: InstanceId, epoch: u64, (phase, request): (Phase, u64)) {
+    fn notify(&mut self, id: InstanceId, epoch: u64, phase: Phase, request: u64) {
         let report = Report {
             epoch: Epoch(epoch),
             generation: Generation(1),
@@ -116,8 +116,10 @@ pub(crate) fn create(name: &str, origin: Origin) -> InstanceCommand {
 }
 
 pub(crate) fn take(number: u128) -> Command {
-    let (name, at) = (SnapshotName::new(format!("s{number}")).unwrap(), Timestamp(5));
-    let (instance, id) = (id("a"), shot(number));
+    let name = SnapshotName::new(format!("s{number}")).unwrap();
+    let at = Timestamp(5);
+    let instance = id("a");
+    let id = shot(number);
     Command::Snapshot(SnapshotCommand::Create { instance, id, name, at, expires_at: Timestamp::NEVER })
 }
 
@@ -139,7 +141,8 @@ pub(crate) fn run(intent: Intent) -> Command {
 }
 
 pub(crate) fn restore(world: &World, number: u128) -> Command {
-    let (spec, stop) = (Box::new(world.get("a").spec.clone()), StopMode::default());
+    let spec = Box::new(world.get("a").spec.clone());
+    let stop = StopMode::default();
     Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(number), spec, stop })
 }
 

@@ -143,7 +143,9 @@ fn with_volume() -> (World, VolumeId) {
 
 #[test]
 fn the_backups_of_attached_volumes_follow_that_of_the_root() {
-    let (instance, epoch, root) = (testing::instance("a").id, Epoch(1), with_volume().1);
+    let instance = testing::instance("a").id;
+    let epoch = Epoch(1);
+    let root = with_volume().1;
     let taken = Command::Snapshot(SnapshotCommand::Taken { instance, id: shot(1), epoch, size: 1 });
     let failed = Command::Snapshot(SnapshotCommand::Failed { instance, id: shot(1), epoch, reason: "full".into() });
     let removed = Command::Snapshot(SnapshotCommand::Forget { instance, id: shot(1), epoch });

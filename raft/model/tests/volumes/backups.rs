@@ -11,8 +11,10 @@ use basalt_model::{BackupName, Command, Epoch, Rejected, SnapshotId, Timestamp, 
 use crate::volumes::world::{B, World, delete, id, report, run, shot, volume};
 
 fn backup(volume: VolumeId, number: u128, name: &str) -> Command {
-    let (id, name) = (shot(number), BackupName::new(name).unwrap());
-    let (at, expires_at) = (Timestamp(5), Timestamp(9));
+    let id = shot(number);
+    let name = BackupName::new(name).unwrap();
+    let at = Timestamp(5);
+    let expires_at = Timestamp(9);
     Command::Backup(BackupCommand::Create { volume, id, name, options: Options::default(), at, expires_at })
 }
 
@@ -64,9 +66,12 @@ fn a_backup_that_cannot_be_taken_frees_its_name() {
 #[test]
 fn a_backup_in_place_needs_no_snapshot() {
     let mut world = World::new();
-    let (volume, name) = (world.get("a").id.into(), BackupName::new("backup0").unwrap());
+    let volume = world.get("a").id.into();
+    let name = BackupName::new("backup0").unwrap();
     let options = Options { in_place: true, ..Options::default() };
-    let (id, at, expires_at) = (shot(1), Timestamp(5), Timestamp(9));
+    let id = shot(1);
+    let at = Timestamp(5);
+    let expires_at = Timestamp(9);
     world.ok(Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at }));
     assert_eq!(stages(&world, volume), [Stage::Ready]);
 }

@@ -33,7 +33,8 @@ fn guard(name: &str) -> Command {
 }
 
 fn take_over(name: &str) -> Command {
-    let (id, round) = (testing::instance(name).id, Round::default());
+    let id = testing::instance(name).id;
+    let round = Round::default();
     Command::Failover(FailoverCommand::TakeOver { id, epoch: Epoch(1), to: B, round })
 }
 
@@ -55,7 +56,9 @@ fn a_group_is_taken_over_in_one_commit() {
         world.busy(change, "is being moved");
     }
     assert_eq!(world.volume(1).owner, A);
-    let (target_epoch, snapshots, at) = (Epoch(3), [shot(1)].into(), Timestamp(9));
+    let target_epoch = Epoch(3);
+    let snapshots = [shot(1)].into();
+    let at = Timestamp(9);
     world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, snapshots, at }));
     assert_eq!(["a", "b"].map(|name| world.get(name).placement.owner()), [Some((B, target_epoch)); 2]);
     let data = world.volume(1);
@@ -82,7 +85,8 @@ fn what_keeps_a_group_from_failing_over_is_named() {
 
 #[test]
 fn a_volume_has_a_copy_while_it_is_attached() {
-    let (mut world, copy) = (sharing(), VolumeId::standby(id(1), B));
+    let mut world = sharing();
+    let copy = VolumeId::standby(id(1), B);
     assert!(world.0.keeps_standby(B, copy, &pool("p")) && !world.0.keeps_standby(B, copy, &pool("q")));
     world.ok(world.attach("a", None));
     assert!(!world.0.keeps_standby(B, copy, &pool("p")) && world.0.may_remove(copy, Epoch(1)));

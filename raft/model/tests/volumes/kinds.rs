@@ -24,7 +24,9 @@ fn both_kinds_have_the_same_snapshots_jobs_and_locality() {
         assert!(world.refused(take(shot(9))).to_string().contains("exists"));
         match volume.record {
             Record::Root(instance) => {
-                let (id, epoch, spec) = (instance.id, volume.owner().unwrap().1, Box::new(instance.spec.clone()));
+                let id = instance.id;
+                let epoch = volume.owner().unwrap().1;
+                let spec = Box::new(instance.spec.clone());
                 world.ok(Command::Snapshot(SnapshotCommand::Taken { instance: id, id: snapshot, epoch, size: 7 }));
                 world.ok(Command::Instance(InstanceCommand::Restore { id, snapshot, spec, stop: StopMode::default() }));
             }

@@ -28,12 +28,14 @@ impl World {
     }
 
     fn commit(&mut self, name: &str) {
-        let (id, target_epoch) = (self.get(name).id, self.get(name).placement.moving().unwrap().target_epoch);
+        let id = self.get(name).id;
+        let target_epoch = self.get(name).placement.moving().unwrap().target_epoch;
         self.ok(Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at: Timestamp(9) }));
     }
 
     fn abort(&mut self, name: &str) {
-        let (id, target_epoch) = (self.get(name).id, self.get(name).placement.moving().unwrap().target_epoch);
+        let id = self.get(name).id;
+        let target_epoch = self.get(name).placement.moving().unwrap().target_epoch;
         self.ok(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() }));
     }
 
@@ -145,7 +147,7 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
 fn a_running_vm_keeps_its_disks_and_no_files() {
     let mut world = World::attached();
     world.made(CustomVolume { content: Content::Block, ..volume(2, "disk") });
-    let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, (&instance.project, &spec));
+    let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, &instance.project, &spec);
     let mut vm = world.get("a").clone();
     assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts again");
     vm.spec.kind = Kind::VirtualMachine;

@@ -64,7 +64,9 @@ fn a_volume_follows_the_instance_that_attaches_it() {
 #[test]
 fn only_obsolete_data_may_be_destroyed() {
     let mut world = shared();
-    let (a, none, hold) = (world.get("a").id, Custody::None, |epoch| Custody::Hold(Epoch(epoch)));
+    let a = world.get("a").id;
+    let none = Custody::None;
+    let hold = |epoch| Custody::Hold(Epoch(epoch));
     assert_eq!(custody(&world, id(9)), [none; 2], "that of an unknown volume");
     world.ok(relocate(&world, B, "p"));
     assert_eq!(custody(&world, a), [hold(1), none]);
@@ -94,7 +96,9 @@ fn a_failover_needs_no_copy_and_loses_nothing() {
     world.busy(take_over.clone(), "may still run");
     world.ok(Command::Failover(FailoverCommand::Guard { id: a, epoch: Epoch(1), on: true }));
     world.ok(take_over);
-    let (target_epoch, snapshots, at) = (Epoch(2), [].into(), Timestamp(9));
+    let target_epoch = Epoch(2);
+    let snapshots = [].into();
+    let at = Timestamp(9);
     world.ok(Command::Failover(FailoverCommand::Complete { id: a, target_epoch, snapshots, at }));
     assert_eq!(holder(&world), (B, target_epoch));
     assert_eq!(world.0.snapshots_of_volume(id(1)).map(|snapshot| snapshot.id).collect::<Vec<_>>(), [shot(1)]);
@@ -146,7 +150,8 @@ fn the_root_disk_of_a_container_only_grows() {
         command
     };
     let own = |world: &World, size| {
-        let (id, mut spec) = (world.get("a").id, Box::new(world.get("a").spec.clone()));
+        let id = world.get("a").id;
+        let mut spec = Box::new(world.get("a").spec.clone());
         spec.devices = root(size);
         Command::Instance(InstanceCommand::UpdateSpec { id, expect: None, spec })
     };

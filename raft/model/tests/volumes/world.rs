@@ -161,7 +161,9 @@ pub(crate) fn create(volume: CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) -
 }
 
 pub(crate) fn update(number: u128, config: &[(&str, &str)]) -> Command {
-    let (id, description, config) = (id(number), String::new(), map(config));
+    let id = id(number);
+    let description = String::new();
+    let config = map(config);
     Command::Volume(VolumeCommand::Update { id, expect: None, description, config })
 }
 
@@ -186,7 +188,8 @@ pub(crate) fn report(number: u128, report: Report) -> Command {
 }
 
 pub(crate) fn run(name: &str, intent: Intent) -> Command {
-    let (id, stop): (InstanceId, _) = (testing::instance(name).id, StopMode::default());
+    let id: InstanceId = testing::instance(name).id;
+    let stop = StopMode::default();
     Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: Timestamp(1) })
 }
 

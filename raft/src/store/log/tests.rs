@@ -304,7 +304,9 @@ async fn random_histories_are_read_back() {
         let dir = TempDir::new().unwrap();
         Log::create(dir.path(), LENGTH).unwrap();
         let mut log = open(dir.path()).unwrap();
-        let (mut next, mut purged, mut term) = (0u64, None::<u64>, 1);
+        let mut next = 0u64;
+        let mut purged = None::<u64>;
+        let mut term = 1;
         for _ in 0..120 {
             let floor = purged.map_or(0, |p| p + 1);
             match random.random_range(0..12) {

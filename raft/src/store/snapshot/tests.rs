@@ -52,7 +52,8 @@ fn every_changed_or_missing_byte_is_damage() {
 
 #[test]
 fn is_received_in_chunks_and_installed_only_if_complete() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let from = TempDir::new().unwrap();
+    let to = TempDir::new().unwrap();
     let sent = write(from.path(), &SnapshotMeta::default(), &state()).unwrap();
     let receive = |upto: u64| {
         let mut receiver = Receiver::begin(to.path(), upto).unwrap();

@@ -28,7 +28,8 @@ fn state_machine(dir: &TempDir) -> StateMachine {
 /// The engine purges the log up to the installed snapshot: an older one on disk would leave a gap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_waits_for_an_installation_does_not_undo_it() {
-    let (dir, source) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let source = TempDir::new().unwrap();
     let mut state_machine = state_machine(&dir);
     for index in 1..20 {
         let file = snapshot::write(source.path(), &meta(index), &large()).unwrap();
@@ -57,7 +58,8 @@ async fn a_snapshot_that_waits_for_an_installation_does_not_undo_it() {
 
 #[tokio::test]
 async fn a_wrong_snapshot_does_not_replace_the_current_one() {
-    let (dir, source) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let source = TempDir::new().unwrap();
     snapshot::write(dir.path(), &meta(5), &ClusterState::default()).unwrap();
     let mut state_machine = state_machine(&dir);
     let file = snapshot::write(source.path(), &meta(7), &ClusterState::default()).unwrap();

@@ -71,7 +71,8 @@ impl<'a> Player<'a> {
             Attached::Directory(_) => (None, ROOTFS),
             Attached::Device { .. } => (None, DISK),
         };
-        let (renamed, written) = (HashSet::new(), HashSet::new());
+        let renamed = HashSet::new();
+        let written = HashSet::new();
         let known = [root, METADATA, TEMPLATES];
         Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written, limits }
     }
@@ -193,7 +194,8 @@ impl<'a> Player<'a> {
             K::Link => tree.hard_link(self.entry(command.value(A::PathLink)?)?, self.new_entry(path)?),
             K::Rename => {
                 self.open = None;
-                let (from, to) = (self.new_entry(path)?, self.new_entry(command.value(A::PathTo)?)?);
+                let from = self.new_entry(path)?;
+                let to = self.new_entry(command.value(A::PathTo)?)?;
                 tree.rename(from, to)
             }
             K::Unlink | K::RemoveDirectory => {

@@ -79,7 +79,7 @@ impl BackupFile {
             progress: progress.clone(),
         });
         let filled = tokio::select! {
-            done = states(&mut *build, (reader, job), contents) => done,
+            done = states(&mut *build, reader, job, contents) => done,
             never = feed::pump(&mut *input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         filled?;
@@ -89,11 +89,7 @@ impl BackupFile {
 }
 
 /// Builds the states in the order of the file.
-async fn states(
-    build: &mut dyn Build,
-    (mut reader, job): (Reader, Arc<Job>),
-    contents: &Contents,
-) -> Result<(), Error> {
+async fn states(build: &mut dyn Build, mut reader: Reader, job: Arc<Job>, contents: &Contents) -> Result<(), Error> {
     let mut missing: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
     let mut is_first = true;
     loop {
@@ -109,7 +105,7 @@ async fn states(
         // Each stream holds only the changes since the one before.
         let attached = build.state(form == Form::Stream && !is_first, length).await?;
         is_first = false;
-        reader = step(&job, move |job| job.fill((state, form), (&attached, before.as_deref()), next)).await?;
+        reader = step(&job, move |job| job.fill(state, form, &attached, before.as_deref(), next)).await?;
         match state {
             State::Snapshot(number) => {
                 let Snapshot { name, id, .. } = &contents.snapshots[number];
@@ -161,8 +157,10 @@ impl Job {
     /// Fills a new state with what comes next.
     fn fill(
         &self,
-        (state, form): (State, Form),
-        (attached, before): (&Attached, Option<&Path>),
+        state: State,
+        form: Form,
+        attached: &Attached,
+        before: Option<&Path>,
         mut reader: Reader,
     ) -> Result<Reader, Error> {
         let tree = Tree::open(attached.volume()).map_err(|error| Error::io(&self.place, "open volume", error))?;
@@ -174,7 +172,7 @@ impl Job {
                     self.small(&tree, &path, &content)?;
                 }
             }
-            (Form::Stream, _) => self.stream(state, (&tree, attached), before, &mut reader)?,
+            (Form::Stream, _) => self.stream(state, &tree, attached, before, &mut reader)?,
             (Form::Files, Attached::Device { .. }) | (Form::Disk(_), Attached::Directory(_)) => {
                 return Err(Error::invalid(WHAT, "has a content type that does not match its index"));
             }
@@ -253,7 +251,8 @@ impl Job {
     fn stream(
         &self,
         state: State,
-        (tree, attached): (&Tree, &Attached),
+        tree: &Tree,
+        attached: &Attached,
         before: Option<&Path>,
         reader: &mut Reader,
     ) -> Result<(), Error> {

@@ -36,7 +36,8 @@ impl Streams {
     /// Measures the streams of an instance. `None` if its pool has none that other servers can read.
     pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
         let Some(native) = native(store) else { return Ok(None) };
-        let (mut lengths, mut base) = (Vec::new(), None);
+        let mut lengths = Vec::new();
+        let mut base = None;
         for part in parts {
             let Point::Snapshot(point) = part.point else { return Ok(None) };
             let Some(length) = read(native, (volume, base, point), measured).await? else { return Ok(None) };

@@ -82,7 +82,8 @@ impl Export {
         mut enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
     ) -> Result<(), Error> {
         let failed = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
-        let (index, compression) = (self.index, self.compression);
+        let index = self.index;
+        let compression = self.compression;
         let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
         let begin = move || {
             let mut archive = Archive::new(Compressor::new(compression, ChunkWriter::new(chunks))?);

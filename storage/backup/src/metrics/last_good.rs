@@ -85,7 +85,8 @@ impl BackupMetrics {
 
     /// Returns the volumes whose series could be read.
     async fn read(&self, repository: &Repository, all: &[(&Key, &Series)]) -> Result<BTreeSet<VolumeId>, Error> {
-        let (stored, mut read) = (repository.series().await?, BTreeSet::new());
+        let stored = repository.series().await?;
+        let mut read = BTreeSet::new();
         for &(key, series) in all {
             match repository.last_good(series.id, &stored).await {
                 Ok((last_good, damaged)) => {
@@ -107,7 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreadable_series_does_not_hide_later_ones() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), repository::Key::parse(&"a".repeat(64)).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let key = repository::Key::parse(&"a".repeat(64)).unwrap();
         let repository = Repository::begin(Arc::new(Directory::new(dir.path().to_owned())), key).await.unwrap();
         let [bad, good] = [1, 2].map(|id| (VolumeId(uuid::Uuid::from_u128(id)), BackupTargetName::new("nas").unwrap()));
         std::fs::create_dir_all(dir.path().join("backups")).unwrap();

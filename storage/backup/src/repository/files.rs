@@ -34,7 +34,8 @@ struct Changes {
 impl Repository {
     /// Lists the files of a backup, for which it reads the whole chain. `None` if the backup is of a disk.
     pub async fn files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
-        let (mut catalog, mut streams) = (Catalog::default(), Vec::new());
+        let mut catalog = Catalog::default();
+        let mut streams = Vec::new();
         for saved in chain::chain(&self.saved(series).await?, guid)? {
             let manifest = self.manifest(series, &saved).await?;
             if manifest.disk.is_some() {
@@ -71,7 +72,8 @@ impl SavedFiles {
     /// Returns up to `length` bytes of a stream, and at least one.
     async fn data(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
         let Changes { name, cached } = &self.streams[stream];
-        let (number, start) = (offset / PART as u64, (offset % PART as u64) as usize);
+        let number = offset / PART as u64;
+        let start = (offset % PART as u64) as usize;
         let mut cached = cached.lock().await;
         let part: Bytes = match &*cached {
             Some((held, part)) if *held == number => part.clone(),

@@ -63,7 +63,7 @@ impl Repository {
     }
 
     /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. No read would ever notice that.
-    pub async fn check_group(&self, (root, guid): (VolumeId, Guid), volumes: &[VolumeId]) -> Result<(), Error> {
+    pub async fn check_group(&self, root: VolumeId, guid: Guid, volumes: &[VolumeId]) -> Result<(), Error> {
         for series in volumes {
             if self.saved(*series).await?.iter().all(|saved| saved.guid != guid) {
                 self.mark_damaged(root, guid).await;

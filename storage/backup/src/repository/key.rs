@@ -63,7 +63,8 @@ impl Key {
         if content.len() > PART {
             return Err(Error::invalid(WHAT, format!("{name} would be too large to read back")));
         }
-        let (key, name) = (self.clone(), name.to_owned());
+        let key = self.clone();
+        let name = name.to_owned();
         let sealed = spawn_blocking("encrypt backup", move || key.seal_now(&name, &content)).await?;
         sealed.map(Bytes::from).ok_or_else(|| Error::invalid(WHAT, "cannot be encrypted"))
     }
@@ -88,7 +89,8 @@ impl Key {
 
     /// Decrypts an object that should have this name.
     pub(super) async fn open(&self, name: &str, object: Bytes) -> Result<Vec<u8>, Error> {
-        let (key, name) = (self.clone(), name.to_owned());
+        let key = self.clone();
+        let name = name.to_owned();
         spawn_blocking("decrypt backup", move || key.open_now(&name, object)).await?
     }
 

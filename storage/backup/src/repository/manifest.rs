@@ -39,7 +39,10 @@ impl Display for Saved {
 impl Saved {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut words = name.split('.');
-        let (at, guid, base, bytes) = (words.next()?, words.next()?, words.next()?, words.next()?);
+        let at = words.next()?;
+        let guid = words.next()?;
+        let base = words.next()?;
+        let bytes = words.next()?;
         let base = if base == WHOLE { None } else { Some(base.parse().ok()?) };
         let saved =
             Saved { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
@@ -124,7 +127,8 @@ mod tests {
             let saved = Saved { at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
             assert_eq!(Saved::parse(&saved.to_string()), Some(saved));
         }
-        let (one, two) = (guid(1).to_string(), guid(2).to_string());
+        let one = guid(1).to_string();
+        let two = guid(2).to_string();
         for bad in [
             String::new(),
             format!("1.{one}.whole.42"),

@@ -42,7 +42,8 @@ impl Repository {
         mut input: impl AsyncRead + Send + Unpin,
         progress: &Progress,
     ) -> Result<Parts, Error> {
-        let (mut parts, mut uploads) = (Parts::default(), FuturesUnordered::new());
+        let mut parts = Parts::default();
+        let mut uploads = FuturesUnordered::new();
         let stored = async {
             loop {
                 let content = next_part(&mut input).await?;
@@ -85,11 +86,14 @@ impl Repository {
         parts: Parts,
         mut out: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), Error> {
-        let (mut downloads, mut numbers, mut bytes) = (VecDeque::new(), 0..parts.count, 0);
+        let mut downloads = VecDeque::new();
+        let mut numbers = 0..parts.count;
+        let mut bytes = 0;
         loop {
             // Tasks, as requests would time out if they were not polled while `out` is busy.
             for number in numbers.by_ref().take(IN_FLIGHT - downloads.len()) {
-                let (repository, name) = (self.clone(), name(stream, number));
+                let repository = self.clone();
+                let name = name(stream, number);
                 downloads.push_back(spawn("download backup part", async move { repository.read(&name).await }));
             }
             let Some(download) = downloads.pop_front() else { break };

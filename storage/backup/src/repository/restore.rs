@@ -56,7 +56,7 @@ impl Repository {
         }
         if check && let Some(newest) = chain.last() {
             let attached = build.state(true, None).await?;
-            self.check((series, newest), &attached).await?;
+            self.check(series, newest, &attached).await?;
             // The objects were repaired, or the fault has passed.
             if let Err(error) = self.unmark(series, |guid| chain.iter().any(|saved| saved.guid == guid)).await {
                 tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot mark a backup as good");
@@ -67,7 +67,7 @@ impl Repository {
     }
 
     /// Compares a restored state with the description of its backup.
-    async fn check(&self, (series, saved): (VolumeId, &Saved), attached: &Attached) -> Result<(), Error> {
+    async fn check(&self, series: VolumeId, saved: &Saved, attached: &Attached) -> Result<(), Error> {
         let manifest = self.manifest(series, saved).await?;
         if !self.is_described(series, &manifest).await? {
             return Ok(());

@@ -72,7 +72,7 @@ impl Repository {
             None => (None, Box::pin(self.full(source, progress)).await?),
             Some(previous) => {
                 let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
-                let (base, changes) = Box::pin(self.changes((source, description), all, &bases, progress)).await?;
+                let (base, changes) = Box::pin(self.changes(source, description, all, &bases, progress)).await?;
                 (base, [changes, description, extent_map])
             }
         };
@@ -87,7 +87,8 @@ impl Repository {
     /// Makes a draft a backup, at once. The caller has made sure that it is still wanted: if somebody else has removed parts of
     /// it meanwhile, this is an error.
     pub async fn complete(&self, draft: Draft) -> Result<Saved, Error> {
-        let (series, guid) = (draft.series, draft.manifest.saved.guid);
+        let series = draft.series;
+        let guid = draft.manifest.saved.guid;
         let saved = self.commit(draft).await;
         // Without an answer, the manifest may still arrive.
         if saved.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
@@ -97,7 +98,8 @@ impl Repository {
     }
 
     async fn commit(&self, Draft { series, manifest }: Draft) -> Result<Saved, Error> {
-        let (saved, all) = (manifest.saved, self.saved(series).await?);
+        let saved = manifest.saved;
+        let all = self.saved(series).await?;
         let mut is_whole = saved.base.is_none_or(|base| chain(&all, base).is_ok());
         for (kind, parts) in [(CHANGES, manifest.changes), (DESCRIPTION, manifest.description)] {
             is_whole &= self.count(series, &manifest, kind).await? == parts.count as usize;
@@ -137,14 +139,15 @@ impl Repository {
     /// Stores what has changed since the best base that can be used; without one, everything.
     async fn changes(
         &self,
-        (source, description): (&Source, Parts),
+        source: &Source,
+        description: Parts,
         all: &[Saved],
         bases: &[&Saved],
         progress: &Progress,
     ) -> Result<(Option<Guid>, Parts), Error> {
         for base in bases {
             let failed = match self.base(source.series, all, base.guid).await {
-                Ok(found) => match self.compare((source, description), &found, progress).await? {
+                Ok(found) => match self.compare(source, description, &found, progress).await? {
                     Ok(changes) => return Ok((Some(base.guid), changes)),
                     Err(error) => error,
                 },
@@ -185,7 +188,8 @@ impl Repository {
     /// Stores how the state differs from the base. The inner error says that the base may be the reason why that fails.
     async fn compare(
         &self,
-        (source, description): (&Source, Parts),
+        source: &Source,
+        description: Parts,
         base: &Manifest,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
@@ -196,7 +200,7 @@ impl Repository {
             async { self.load(&name(base.saved.guid, DESCRIPTION), base.description, old).await },
             // Read back, as a description need not fit into memory.
             async { self.load(&name(source.guid, DESCRIPTION), description, new).await },
-            async move { delta::send_described_changes(&mut before, (&source.state, &mut now), &mut changes).await },
+            async move { delta::send_described_changes(&mut before, &source.state, &mut now, &mut changes).await },
         );
         // Whichever fails first takes the others along: the cause is what the place says.
         let parts = stored?;

@@ -91,7 +91,8 @@ impl Bed {
 
     fn source(&self, day: usize) -> Source {
         let at = Timestamp(MONDAY + day as u64 * DAY);
-        let (state, subject) = (state(&self.days[day]), json!({"day": day}));
+        let state = state(&self.days[day]);
+        let subject = json!({"day": day});
         Source { series: SERIES, guid: guid(day), at, state, subject }
     }
 
@@ -355,7 +356,8 @@ impl ObjectStore for Cut {
 async fn an_interrupted_backup_or_prune_leaves_only_complete_backups() {
     let keep = Keep { daily: 1, ..Keep::default() };
     for loses_reply in [false, true] {
-        let (mut calls, mut done) = (2, false);
+        let mut calls = 2;
+        let mut done = false;
         while !done {
             let bed = Bed::new(4, 3_000);
             let repository = bed.repository().await;
@@ -405,7 +407,8 @@ async fn nothing_stays_of_runs_without_an_end() {
     let bed = Bed::new(3, 50_000);
     let repository = bed.repository().await;
     bed.save(&repository, 0).await.unwrap();
-    let (before, long_after) = (bed.objects().len(), Timestamp(MONDAY));
+    let before = bed.objects().len();
+    let long_after = Timestamp(MONDAY);
     let abandoned = repository.save(&bed.source(1), &Progress::new()).await.unwrap().unwrap();
     assert!(bed.objects().len() > before);
     repository.abandon(abandoned).await.unwrap();

@@ -39,7 +39,8 @@ impl Sender {
 
     /// Makes the snapshots of a complete backup the bases of the next one.
     pub(super) async fn keep_bases(&self, key: &Key, id: SnapshotId) {
-        let (view, me) = (self.cluster.view(), self.cluster.standing().me);
+        let view = self.cluster.view();
+        let me = self.cluster.standing().me;
         let Some(run) = PendingBackup::find(&view, key, id, me) else { return };
         let volumes = run.volumes.iter().map(|backup| (*backup, volume_series(run.series, backup.volume)));
         let wanted = disks(&view, me, key, run.series);
@@ -61,9 +62,13 @@ impl Sender {
         while self.cluster.linearizable().await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
-        let (mut known, mut checked, mut since) = (BTreeSet::new(), BTreeSet::new(), Instant::now());
+        let mut known = BTreeSet::new();
+        let mut checked = BTreeSet::new();
+        let mut since = Instant::now();
         loop {
-            let (view, me, begun) = (self.cluster.view(), self.cluster.standing().me, Instant::now());
+            let view = self.cluster.view();
+            let me = self.cluster.standing().me;
+            let begun = Instant::now();
             let wanted: BTreeSet<_> = view.series.iter().flat_map(|(key, one)| disks(&view, me, key, one.id)).collect();
             // This visits all series, so it is limited to 1 % of the time.
             let pause = (100 * begun.elapsed()).max(PAUSE);

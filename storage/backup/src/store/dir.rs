@@ -33,8 +33,10 @@ impl Directory {
         name: &str,
         work: impl FnOnce(&Tree, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let (path, name) = (self.path.clone(), PathBuf::from(name));
-        let (place, object) = (path.display().to_string(), name.display().to_string());
+        let path = self.path.clone();
+        let name = PathBuf::from(name);
+        let place = path.display().to_string();
+        let object = name.display().to_string();
         let done = spawn_blocking(step, move || {
             let tree = Tree::open(&path).map_err(|error| (true, error))?;
             work(&tree, &name).map_err(|error| (false, error))

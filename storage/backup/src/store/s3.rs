@@ -85,7 +85,8 @@ impl Login {
         };
         let needed =
             |name: &str| value(name).filter(|v| !v.is_empty()).ok_or_else(|| format!("has no line {name} = ..."));
-        let (key, secret) = (needed("aws_access_key_id")?, needed("aws_secret_access_key")?);
+        let key = needed("aws_access_key_id")?;
+        let secret = needed("aws_secret_access_key")?;
         Ok(Login(match value("aws_session_token") {
             Some(token) => Credentials::new_with_token(key, secret, token),
             None => Credentials::new(key, secret),
@@ -247,8 +248,10 @@ fn prefix(config: &Config) -> Result<String, StorageError> {
 /// Returns the bucket that a configuration names.
 fn bucket(config: &Config) -> Result<Bucket, StorageError> {
     let invalid = |why: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why };
-    let (endpoint, name) = (keys::S3_ENDPOINT.of(config), keys::S3_BUCKET.of(config));
-    let (endpoint, name) = (endpoint.unwrap_or_default(), name.unwrap_or_default());
+    let endpoint = keys::S3_ENDPOINT.of(config);
+    let name = keys::S3_BUCKET.of(config);
+    let endpoint = endpoint.unwrap_or_default();
+    let name = name.unwrap_or_default();
     Url::parse(&endpoint).map_err(|error| invalid(error.to_string()))?;
     let style = if keys::S3_PATH_STYLE.of(config) { UrlStyle::Path } else { UrlStyle::VirtualHost };
     let parsed = endpoint.parse().map_err(|_| invalid(format!("{endpoint:?} is not a URL")))?;

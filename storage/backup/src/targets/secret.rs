@@ -56,7 +56,8 @@ mod tests {
     #[tokio::test]
     async fn a_key_is_for_the_agent_only() {
         let dir = tempfile::tempdir().unwrap();
-        let (name, path) = (BackupTargetName::new("nas").unwrap(), dir.path().join("nas.key"));
+        let name = BackupTargetName::new("nas").unwrap();
+        let path = dir.path().join("nas.key");
         let said = async || key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
         assert!(said().await.unwrap_err().contains("basalt backup key"));
         std::fs::write(&path, "a".repeat(64)).unwrap();

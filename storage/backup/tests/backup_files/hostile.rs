@@ -184,22 +184,22 @@ pub(crate) fn cases(canary: &str) -> Vec<Case> {
     for (name, is_harmless, deed) in DEEDS {
         for in_snapshot in [true, false] {
             let of = |is_snapshot| if is_snapshot == in_snapshot { deed(stream(), canary) } else { stream() }.end();
-            cases.push(streams(&format!("{name}, snapshot: {in_snapshot}"), (of(true), of(false)), *is_harmless));
+            cases.push(streams(&format!("{name}, snapshot: {in_snapshot}"), of(true), of(false), *is_harmless));
         }
     }
     let mut altered = stream().end();
     altered[60] ^= 1;
-    cases.push(streams("altered", (stream().end(), altered), false));
-    cases.push(streams("cut off", (stream().end(), stream().cut()), false));
-    cases.push(streams("increment to another volume", (stream().end(), Stream::increment([5; 16]).end()), false));
-    cases.push(streams("increment to nothing", (Stream::increment([7; 16]).end(), stream().end()), false));
-    cases.push(streams("no stream", (stream().end(), b"pwned".to_vec()), false));
+    cases.push(streams("altered", stream().end(), altered, false));
+    cases.push(streams("cut off", stream().end(), stream().cut(), false));
+    cases.push(streams("increment to another volume", stream().end(), Stream::increment([5; 16]).end(), false));
+    cases.push(streams("increment to nothing", Stream::increment([7; 16]).end(), stream().end(), false));
+    cases.push(streams("no stream", stream().end(), b"pwned".to_vec(), false));
     cases.extend(damaged());
     cases.extend(wrong_order());
     cases
 }
 
-fn streams(name: &str, (snapshot, main): (Vec<u8>, Vec<u8>), is_harmless: bool) -> Case {
+fn streams(name: &str, snapshot: Vec<u8>, main: Vec<u8>, is_harmless: bool) -> Case {
     let file = begun().file("backup/snapshots/snap0.bin", &snapshot).file("backup/container.bin", &main).end();
     Case { name: format!("stream: {name}"), file, subject: Subject::Container, backend: "btrfs", is_harmless }
 }

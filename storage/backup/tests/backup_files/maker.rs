@@ -27,7 +27,8 @@ impl Archive {
         let mut header = Header::new_ustar();
         let old = header.as_old_mut();
         let cut = |text: &str| text.as_bytes()[..text.len().min(100)].to_vec();
-        let (path, link) = (cut(path), cut(link));
+        let path = cut(path);
+        let link = cut(link);
         old.name[..path.len()].copy_from_slice(&path);
         old.linkname[..link.len()].copy_from_slice(&link);
         header.set_entry_type(kind);

@@ -42,7 +42,8 @@ impl Blocklist for Ceph {
             self.blocklist(address, 10 * YEAR).await?;
         }
         let list = self.run("read blocklist", self.mon(&["osd", "blocklist", "ls"])).await?;
-        let (list, this_year) = (String::from_utf8_lossy(&list), 1970 + filesystem::now() / YEAR);
+        let list = String::from_utf8_lossy(&list);
+        let this_year = 1970 + filesystem::now() / YEAR;
         for address in addresses {
             let until = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
             match until.and_then(|year| year.parse::<i64>().ok()) {

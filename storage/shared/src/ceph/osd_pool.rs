@@ -52,7 +52,8 @@ pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
 }
 
 async fn create(ceph: &Ceph) -> Result<(), Error> {
-    let (pool, groups) = (&ceph.settings.osd_pool, ceph.settings.placement_groups.to_string());
+    let pool = &ceph.settings.osd_pool;
+    let groups = ceph.settings.placement_groups.to_string();
     match ceph.run("create OSD pool", ceph.mon(&["osd", "pool", "create", pool, &groups])).await {
         Err(error) if chain(&error).contains("EACCES") => {
             let why = format!(

@@ -41,7 +41,8 @@ impl Locks for Directory {
     async fn await_writers(&self, image: &str) -> Result<(), Error> {
         // With other options, locks prove nothing.
         self.check_mount().await?;
-        let (begun, mut backoff) = (Instant::now(), Backoff::new(Duration::from_millis(100), Duration::from_secs(2)));
+        let begun = Instant::now();
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         loop {
             match self.is_locked(image).await {
                 // A volume without its image can still be restored or deleted.

@@ -25,8 +25,10 @@ impl Directory {
 /// Says what is wrong with the output of [`DESCRIBE`].
 fn objection(described: &str) -> Option<String> {
     let mut words = described.split_whitespace();
-    let (kind, options) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    let (options, facts): (Vec<&str>, Vec<&str>) = (options.split(',').collect(), words.collect());
+    let kind = words.next().unwrap_or_default();
+    let options = words.next().unwrap_or_default();
+    let options: Vec<&str> = options.split(',').collect();
+    let facts: Vec<&str> = words.collect();
     if options.contains(&"ro") {
         return Some("is mounted read-only".into());
     }

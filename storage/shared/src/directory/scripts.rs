@@ -63,7 +63,8 @@ impl Directory {
 
     /// Leaves out the script, which would hide the reason.
     fn explained(&self, step: &str, error: ExecError) -> Error {
-        let (place, said) = (&self.link.place, error.stderr().trim());
+        let place = &self.link.place;
+        let said = error.stderr().trim();
         if said.is_empty() {
             return Error::exec(place, step, error);
         }

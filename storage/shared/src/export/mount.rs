@@ -32,7 +32,8 @@ impl Export<'_> {
 
     /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
     pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
-        let (step, file) = ("grow file system", text(&self.file()));
+        let step = "grow file system";
+        let file = text(&self.file());
         match self.backend.runner().run(Invocation::new("e2fsck").args(["-f", "-p", &file]).deadline(LONG)).await {
             // 1: it has corrected something, such as files that were deleted while they were open.
             Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
@@ -145,7 +146,8 @@ pub(crate) fn mount(path: &Path) -> Option<Mount> {
     let mounts = fs::read("/proc/self/mounts").ok()?;
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {
         let mut fields = line.split(' ');
-        let (point, options) = (fields.nth(1)?, fields.nth(1)?);
+        let point = fields.nth(1)?;
+        let options = fields.nth(1)?;
         (point == escaped).then(|| Mount { is_writable: options.starts_with("rw") })
     })
 }

@@ -10,8 +10,8 @@ use super::Bed;
 async fn ports() {
     require!(ceph::missing_manager());
     let bed = Bed::with_manager();
-    let (store, image) =
-        (bed.host(1).open().await, testing::image(&bed.hosts.directory.path().join("images")).await.unwrap());
+    let store = bed.host(1).open().await;
+    let image = testing::image(&bed.hosts.directory.path().join("images")).await.unwrap();
     testing::conformance(&Subject { store, image, contents: true, quotas: true }).await;
     assert_eq!(bed.images(), 0, "{}", bed.ceph.run("rbd ls -l p"));
 }

@@ -17,8 +17,10 @@ use crate::bed::{disk, held_disk, id, read, signal, write};
 async fn a_former_holder_that_wakes_up_changes_nothing() {
     require!(ceph::missing());
     let bed = Bed::start();
-    let (a, b) = (bed.host(1), bed.host(2));
-    let (old, new) = (a.open().await, b.open().await);
+    let a = bed.host(1);
+    let b = bed.host(2);
+    let old = a.open().await;
+    let new = b.open().await;
     let (id, snapshot) = held_disk(&a, &old).await;
     // This client has neither the lock nor, after 30 seconds, a watch: only its record shows it.
     let (quiet, _) = held_disk(&a, &old).await;
@@ -56,8 +58,11 @@ async fn a_former_holder_that_wakes_up_changes_nothing() {
 async fn the_next_holder_waits_for_what_is_not_flushed() {
     require!(ceph::missing());
     let bed = Bed::start();
-    let (a, b, id) = (bed.host(1), bed.host(2), id());
-    let (old, new) = (a.open().await, b.open().await);
+    let a = bed.host(1);
+    let b = bed.host(2);
+    let id = id();
+    let old = a.open().await;
+    let new = b.open().await;
     let root = make_files(&old, id, Epoch(1), Origin::Empty, Some(32 << 20)).await.unwrap();
     std::fs::write(root.path.join("cached"), "kept").unwrap();
     a.set(id, Custody::None);
@@ -82,7 +87,8 @@ async fn a_claim_is_completed_after_a_crash_at_any_step() {
     let mut stale = disk(&hosts[0].open().await, id).await;
     let mut expected = *b"two";
     for step in 0.. {
-        let (old, new) = (&hosts[step % 2], &hosts[(step + 1) % 2]);
+        let old = &hosts[step % 2];
+        let new = &hosts[(step + 1) % 2];
         old.set(id, Custody::None);
         new.set(id, Custody::Hold(Epoch(step as u64 + 2)));
         let store = new.open().await;
@@ -110,7 +116,8 @@ async fn a_claim_is_completed_after_a_crash_at_any_step() {
 async fn the_next_holder_gets_what_was_written_after_an_interrupted_restore() {
     require!(ceph::missing());
     let bed = Bed::start();
-    let (a, b) = (bed.host(1), bed.host(2));
+    let a = bed.host(1);
+    let b = bed.host(2);
     let new = b.open().await;
     for step in 0.. {
         let store = a.open().await;

@@ -21,7 +21,9 @@ async fn pools_of_others_are_refused_and_never_changed() {
     bed.ceph.run("rbd create p/incus_p --size 0");
     assert!(refusal(bed.host(1)).await.contains("belongs to Incus or LXD"));
     bed.ceph.run("rbd mv p/incus_p p/other");
-    let (host, mut stranger, id) = (bed.host(1), bed.host(2), id());
+    let host = bed.host(1);
+    let mut stranger = bed.host(2);
+    let id = id();
     let store = host.open().await;
     stranger.member.cluster = Uuid::from_u128(2);
     stranger.remove().await.unwrap();
@@ -53,7 +55,8 @@ async fn pools_of_others_are_refused_and_never_changed() {
 async fn calls_fail_at_once_while_ceph_does_not_respond() {
     require!(ceph::missing());
     let bed = Bed::start();
-    let (store, first) = (bed.host(1).open().await, id());
+    let store = bed.host(1).open().await;
+    let first = id();
     let make = async |id| make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await;
     make(first).await.unwrap();
     bed.ceph.suspend_osd(true);
@@ -73,7 +76,8 @@ async fn calls_fail_at_once_while_ceph_does_not_respond() {
 async fn a_full_pool_refuses_volumes_and_leaks_none() {
     require!(ceph::missing_manager());
     let bed = Bed::with_manager();
-    let (host, first) = (bed.host(1), id());
+    let host = bed.host(1);
+    let first = id();
     let root = make_files(&host.open().await, first, Epoch(1), Origin::Empty, Some(64 << 20)).await.unwrap();
     std::fs::write(root.path.join("data"), vec![7; 40 << 20]).unwrap();
     std::fs::File::open(root.path.join("data")).unwrap().sync_all().unwrap();
@@ -109,7 +113,8 @@ async fn a_volume_is_destroyed_after_the_client_of_its_build_was_killed() {
     require!(ceph::missing());
     let bed = Bed::start();
     let host = bed.host(1);
-    let (store, volume) = (host.open().await, NewVolume::custom(id(), Epoch(1), Content::Block, Some(16 << 20)));
+    let store = host.open().await;
+    let volume = NewVolume::custom(id(), Epoch(1), Content::Block, Some(16 << 20));
     let Built::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
     build.state(false, Some(16 << 20)).await.unwrap();
     signal(&host.scratch_daemon(), "KILL");

@@ -158,7 +158,8 @@ fn named(name: &OsStr) -> io::Result<Name> {
 
 /// A name that ends with a zero byte.
 fn padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
-    let (mut padded, name) = ([0; LENGTH], name.as_bytes());
+    let mut padded = [0; LENGTH];
+    let name = name.as_bytes();
     match padded.get_mut(..name.len()) {
         Some(start) if name.len() < LENGTH => start.copy_from_slice(name),
         Some(_) | None => return Err(Errno::ENAMETOOLONG.into()),

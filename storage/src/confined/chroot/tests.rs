@@ -77,7 +77,8 @@ fn listings_continue_and_end() {
         std::fs::write(dir.path().join(format!("root/etc/{n}")), "").unwrap();
     }
     let mut listing = chroot.node(Path::new("etc"), true).unwrap().list().unwrap();
-    let (mut names, mut rounds) = (std::collections::BTreeSet::new(), 0);
+    let mut names = std::collections::BTreeSet::new();
+    let mut rounds = 0;
     loop {
         let found = listing.next(7).unwrap();
         assert!(found.len() <= 7);

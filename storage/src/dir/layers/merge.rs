@@ -48,7 +48,8 @@ impl Inner {
         let chains = self.chains(id)?;
         let family = Family::measure(&chains).map_err(failed)?;
         let Some((index, range)) = family.next_merge() else { return Ok(false) };
-        let (directory, layers) = (&chains[index].directory, chains[index].layers());
+        let directory = &chains[index].directory;
+        let layers = chains[index].layers();
         let old = &layers[..range.end];
         // Filling the pool would pause running guests.
         if reserve::spare_blocking(&self.base).map_err(failed)? < family.bytes(&old[range.start..]) {
@@ -71,19 +72,14 @@ impl Inner {
             Handle::current().block_on(stream(&*self.runner, &work, range.start)).map_err(failed)?;
             std::fs::File::open(work.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
         }
-        let replaced = self.replace(id, (old, range.start), (merged, &work.path(&merged)));
+        let replaced = self.replace(id, old, range.start, merged, &work.path(&merged));
         drop(temp);
         self.remove_unused();
         replaced
     }
 
     /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any did.
-    fn replace(
-        &self,
-        id: VolumeId,
-        (old, keep): (&[Layer], usize),
-        (new, file): (Layer, &Path),
-    ) -> Result<bool, Error> {
+    fn replace(&self, id: VolumeId, old: &[Layer], keep: usize, new: Layer, file: &Path) -> Result<bool, Error> {
         let failed = |error| self.failed("merge layers", error);
         let _held = self.chain_locks.lock(id);
         let mut any = false;

@@ -91,7 +91,8 @@ fn publication(compression: Compression) -> Publication {
 async fn unpacked(store: &ImageStore, info: &ImageInfo, into: &Path) -> ImageFiles {
     let files = store.get(&info.fingerprint).await.unwrap().unwrap();
     std::fs::create_dir(into).unwrap();
-    let (limits, progress) = (Limits::default(), Progress::new());
+    let limits = Limits::default();
+    let progress = Progress::new();
     let job = image::Job { place: "test", files: &files, into, limits, progress: &progress };
     unpack::unpack(&HostRunner, job).await.unwrap();
     files
@@ -217,14 +218,16 @@ async fn invalid_volumes_are_refused() {
 #[tokio::test]
 async fn a_publication_that_does_not_fit_ends() {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let (from, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let from = tempfile::tempdir().unwrap();
+    let small = tempfile::tempdir().unwrap();
     std::fs::create_dir(from.path().join("rootfs")).unwrap();
     std::fs::write(from.path().join("rootfs/large"), vec![7; 8 << 20]).unwrap();
     if let Err(error) = mount(Some("none"), small.path(), Some("tmpfs"), MsFlags::empty(), Some("size=2m")) {
         basalt_facility::skip("images", &format!("no tmpfs can be mounted: {error}"));
         return;
     }
-    let (store, view) = (ImageStore::new(small.path()), TreeView::new(from.path().to_owned(), None, None));
+    let store = ImageStore::new(small.path());
+    let view = TreeView::new(from.path().to_owned(), None, None);
     let ended = store.publish(&HostRunner, view, publication(Compression::None), &Progress::new()).await;
     let left = std::fs::read_dir(small.path()).unwrap().count();
     umount2(small.path(), MntFlags::MNT_DETACH).unwrap();

@@ -120,7 +120,8 @@ pub(super) fn validate(map: Option<Map>, stored: u64) -> io::Result<Map> {
     let Some((segments, size)) = map else {
         return Ok((vec![Segment { offset: 0, length: stored }], stored));
     };
-    let (mut end, mut sum) = (0u64, 0u64);
+    let mut end = 0u64;
+    let mut sum = 0u64;
     for segment in &segments {
         if segment.offset < end {
             return Err(bad("extents of a sparse file overlap"));

@@ -13,11 +13,12 @@ use crate::transfer::tests::is_root;
 struct Raw(Vec<u8>);
 
 impl Raw {
-    fn header(&mut self, path: &[u8], kind: u8, link: &[u8], (mode, size): (u32, u64)) {
+    fn header(&mut self, path: &[u8], kind: u8, link: &[u8], mode: u32, size: u64) {
         let mut header = tar::Header::new_ustar();
         let old = header.as_old_mut();
         let cut = |bytes: &[u8]| bytes[..bytes.len().min(100)].to_vec();
-        let (path, link) = (cut(path), cut(link));
+        let path = cut(path);
+        let link = cut(link);
         old.name[..path.len()].copy_from_slice(&path);
         old.linkname[..link.len()].copy_from_slice(&link);
         old.linkflag = [kind];
@@ -31,7 +32,7 @@ impl Raw {
     }
 
     fn add(&mut self, path: &[u8], kind: u8, link: &[u8], mode: u32, content: &[u8]) -> &mut Self {
-        self.header(path, kind, link, (mode, content.len() as u64));
+        self.header(path, kind, link, mode, content.len() as u64);
         self.0.extend_from_slice(content);
         self.0.resize(self.0.len().next_multiple_of(512), 0);
         self
@@ -88,7 +89,8 @@ impl Place {
             std::fs::write(path, bytes).unwrap();
         }
         let limits = Limits { bytes: 64 << 20, ..Limits::default() };
-        let (into, progress) = (self.directory(), Progress::new());
+        let into = self.directory();
+        let progress = Progress::new();
         let job = Job { place: "pool test", files: &files, into: &into, limits, progress: &progress };
         unpack(&HostRunner, job).await
     }
@@ -179,7 +181,8 @@ async fn all_compressions_and_formats() {
             }
         }
     }
-    let (mut metadata, mut root) = (Raw::default(), Raw::default());
+    let mut metadata = Raw::default();
+    let mut root = Raw::default();
     root.add(b"./", b'5', b"", 0o755, b"").add(b"./y", b'0', b"", 0o644, b"y");
     let place = Place::new();
     place.unpack(&metadata.metadata().end(), Some(&root.end())).await.unwrap();
@@ -188,8 +191,10 @@ async fn all_compressions_and_formats() {
 
 #[tokio::test]
 async fn squashfs_roots() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), Place::new());
-    let (tree, packed) = (dir.path().join("tree"), dir.path().join("packed"));
+    let dir = tempfile::tempdir().unwrap();
+    let place = Place::new();
+    let tree = dir.path().join("tree");
+    let packed = dir.path().join("packed");
     std::fs::create_dir_all(tree.join("dev")).unwrap();
     std::fs::write(tree.join("z"), b"z").unwrap();
     let pack = |device: &str| {
@@ -234,9 +239,9 @@ async fn bombs_and_garbage() {
         return;
     }
     let mut endless = Raw::default();
-    endless.metadata().header(b"rootfs/bomb", b'0', b"", (0o644, 1 << 40));
+    endless.metadata().header(b"rootfs/bomb", b'0', b"", 0o644, 1 << 40);
     let mut long_record = Raw::default();
-    long_record.metadata().header(b"pax", b'x', b"", (0o644, 1 << 33));
+    long_record.metadata().header(b"pax", b'x', b"", 0o644, 1 << 33);
     let mut no_root = Raw::default();
     no_root.metadata();
     let mut no_metadata = Raw::default();

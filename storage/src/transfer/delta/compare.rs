@@ -131,7 +131,7 @@ impl Comparison<'_> {
             }
             (Record::File(meta, size), Some(Record::File(had, had_size))) => {
                 let is_equal = (&meta, size) == (&had, had_size);
-                self.file(path, (meta, size), is_equal, (node, old.as_ref()))
+                self.file(path, meta, size, is_equal, node, old.as_ref())
             }
             // Another name of the old entry may mean one of its own now.
             (now, Some(before)) if now == before && old.as_ref().is_none_or(|old| old.attributes().links < 2) => {
@@ -162,9 +162,11 @@ impl Comparison<'_> {
     fn file(
         &mut self,
         path: &Path,
-        (meta, size): (Meta, u64),
+        meta: Meta,
+        size: u64,
         is_equal: bool,
-        (node, old): (&Node, Option<&Node>),
+        node: &Node,
+        old: Option<&Node>,
     ) -> io::Result<()> {
         let found = node.attributes();
         if is_equal && size == 0 {
@@ -286,7 +288,8 @@ pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
 
 /// Number of bytes in a file that are not holes.
 pub(super) fn data_size(file: &File, size: u64) -> io::Result<u64> {
-    let (mut at, mut bytes) = (0, 0u64);
+    let mut at = 0;
+    let mut bytes = 0u64;
     while let Some((start, end)) = next_data(file, at, size)? {
         bytes += end - start;
         at = end;

@@ -154,8 +154,10 @@ impl Describer<'_> {
 
     /// Writes the checksum of each piece that is not all zeros.
     fn sums(&mut self, file: &File, size: u64, mut map: Option<&mut ExtentMap<'_>>) -> io::Result<()> {
-        let (out, whole) = (&mut *self.packer.out, self.packer.whole && self.full.is_some());
-        let (mut at, mut piece) = (0, Vec::new());
+        let out = &mut *self.packer.out;
+        let whole = self.packer.whole && self.full.is_some();
+        let mut at = 0;
+        let mut piece = Vec::new();
         while let Some((start, end)) = next_data(file, at, size)? {
             for start in (start - start % PIECE as u64..end).step_by(PIECE) {
                 let length = PIECE.min(usize::try_from(size - start).unwrap_or(PIECE));

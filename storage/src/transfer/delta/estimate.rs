@@ -87,7 +87,9 @@ fn files(
 impl Estimate {
     fn new(baseline: &Baseline, now: &State, cancellation: &Cancellation) -> io::Result<Self> {
         let (earlier, seen, shared, since) = Default::default();
-        let (kept, sampling, is_live) = (Kept::NOTHING, PIECES, now.live);
+        let kept = Kept::NOTHING;
+        let sampling = PIECES;
+        let is_live = now.live;
         let mut new =
             Estimate { earlier, seen, shared, since, kept, sampling, is_live, cancellation: cancellation.clone() };
         match baseline {
@@ -148,27 +150,29 @@ impl Estimate {
             (Earlier::Empty, Some(shared)) => shared.add(&file)?,
             (_, _) => 0,
         };
-        let bytes = content(&file, (found.size, found.allocated), earlier, self.sampling, &self.cancellation)?;
+        let bytes = content(&file, found.size, found.allocated, earlier, self.sampling, &self.cancellation)?;
         Ok(ENTRY + bytes.saturating_sub(shared))
     }
 
     fn disk(&self, now: &State) -> io::Result<u64> {
         let Some((path, size)) = disk::image(&now.view)? else { return Ok(0) };
         let old = self.earlier.as_ref().and_then(|earlier| earlier.disk.as_ref()).map(|(path, _)| path);
-        let (had, found) = (old.map(|old| attributes(old)).transpose()?.flatten(), attributes(&path)?);
+        let had = old.map(|old| attributes(old)).transpose()?.flatten();
+        let found = attributes(&path)?;
         if found.as_ref().is_some_and(|found| self.is_unchanged(had.as_ref(), found)) {
             return Ok(0);
         }
         let earlier = old.map(File::open).transpose()?.map_or(Earlier::Empty, Earlier::file);
         let allocated = found.map_or(0, |found| found.allocated);
-        content(&File::open(path)?, (size, allocated), earlier, self.sampling, &self.cancellation)
+        content(&File::open(path)?, size, allocated, earlier, self.sampling, &self.cancellation)
     }
 }
 
 /// Estimates the bytes of a file that the receiver lacks, from evenly spaced samples of its data.
 fn content(
     file: &File,
-    (size, allocated): (u64, u64),
+    size: u64,
+    allocated: u64,
     mut earlier: Earlier<'_>,
     sampling: Sampling,
     cancellation: &Cancellation,
@@ -182,9 +186,13 @@ fn content(
     };
     // An odd step avoids the period of the guest's file system.
     let step = data.div_ceil(unit as u64).div_ceil(samples) | 1;
-    let (mut at, mut skip, mut bytes, mut sample) = (0, step / 2, 0u64, Vec::new());
+    let mut at = 0;
+    let mut skip = step / 2;
+    let mut bytes = 0u64;
+    let mut sample = Vec::new();
     while let Some((start, end)) = next_data(file, at, size)? {
-        let (mut number, last) = (start / unit as u64 + skip, end.div_ceil(unit as u64));
+        let mut number = start / unit as u64 + skip;
+        let last = end.div_ceil(unit as u64);
         while number < last {
             cancellation.check()?;
             let offset = number * unit as u64;
@@ -216,7 +224,7 @@ mod tests {
         State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), live: true }
     }
 
-    fn write(path: &Path, (at, mib): (u64, usize), byte: u8) {
+    fn write(path: &Path, at: u64, mib: usize, byte: u8) {
         let file = File::options().write(true).create(true).truncate(false).open(path).unwrap();
         file.write_all_at(&vec![byte; mib << 20], at).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(byte.into())).unwrap();
@@ -229,15 +237,17 @@ mod tests {
 
     #[tokio::test]
     async fn holes_links_and_unchanged_parts_do_not_count() {
-        let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (old, new) = (old.path(), new.path());
-        write(&old.join(disk::DISK), (1 << 30, 40), 1);
-        write(&old.join("table"), (0, 4), 1);
-        write(&old.join("program"), (0, 2), 1);
+        let old = tempfile::tempdir().unwrap();
+        let new = tempfile::tempdir().unwrap();
+        let old = old.path();
+        let new = new.path();
+        write(&old.join(disk::DISK), 1 << 30, 40, 1);
+        write(&old.join("table"), 0, 4, 1);
+        write(&old.join("program"), 0, 2, 1);
         std::fs::hard_link(old.join("program"), old.join("alias")).unwrap();
         copy::volume(old, new, &[], &mut |_| {}).unwrap();
-        write(&new.join(disk::DISK), ((1 << 30) + 7 * MIB, 3), 2);
-        write(&new.join("table"), (MIB, 1), 2);
+        write(&new.join(disk::DISK), (1 << 30) + 7 * MIB, 3, 2);
+        write(&new.join("table"), MIB, 1, 2);
         for (before, baseline) in
             [(Before::Nothing, Baseline::Nothing), (Before::Tree(state(old)), Baseline::Compared(state(old)))]
         {
@@ -251,10 +261,11 @@ mod tests {
     #[tokio::test]
     async fn without_a_snapshot_the_last_checksums_show_what_has_changed() {
         let volume = tempfile::tempdir().unwrap();
-        let (volume, table) = (volume.path(), volume.path().join("table"));
-        write(&table, (0, 4), 1);
-        let (later, cancellation) =
-            (Baseline::Copied(SystemTime::now() + Duration::from_secs(9)), Cancellation::default());
+        let table = volume.path().join("table");
+        let volume = volume.path();
+        write(&table, 0, 4, 1);
+        let later = Baseline::Copied(SystemTime::now() + Duration::from_secs(9));
+        let cancellation = Cancellation::default();
         assert_eq!(bytes(&later, &state(volume), &cancellation).unwrap(), 0);
         drop(cancellation.cancel_on_drop());
         assert!(bytes(&later, &state(volume), &cancellation).is_err(), "a cancelled walk stops");
@@ -262,7 +273,7 @@ mod tests {
         let mut description = Vec::new();
         delta::describe(state(volume), &mut description).await.unwrap();
         std::fs::write(volume.join(crate::transfer::CHECKSUMS), description).unwrap();
-        write(&table, (MIB, 1), 2);
+        write(&table, MIB, 1, 2);
         assert_near(&Baseline::Copied(UNIX_EPOCH), volume, MIB);
     }
 }

@@ -124,7 +124,10 @@ pub(super) struct Description {
 impl Description {
     pub(super) fn new(input: Reader) -> Self {
         let (directory, next, sum, disk) = Default::default();
-        let (version, has_sums, is_over, has_more) = (Version::UNKNOWN, false, false, false);
+        let version = Version::UNKNOWN;
+        let has_sums = false;
+        let is_over = false;
+        let has_more = false;
         Description { input, directory, next, version, has_sums, sum, disk, is_over, has_more, is_original: false }
     }
 

@@ -52,8 +52,9 @@ enum Method {
 const WAYS: [Method; 3] = [Method::Nothing, Method::Tree, Method::Described];
 
 /// Makes `to`, which is equal to `old`, equal to `new`; returns the stream.
-async fn update(way: Method, (old, new): (&Path, &Path), to: &Attached) -> Vec<u8> {
-    let (mut stream, mut description) = (Vec::new(), Vec::new());
+async fn update(way: Method, old: &Path, new: &Path, to: &Attached) -> Vec<u8> {
+    let mut stream = Vec::new();
+    let mut description = Vec::new();
     let describes = TreeView::new(to.volume().to_owned(), None, None);
     describe(State { view: Arc::new(describes), live: false }, &mut description).await.unwrap();
     let mut description = description.as_slice();
@@ -108,9 +109,9 @@ async fn a_volume_becomes_that_of_the_sender() {
             Method::Nothing => std::fs::create_dir_all(to.join("rootfs")).unwrap(),
             Method::Tree | Method::Described => duplicate(&old, &to),
         }
-        update(way, (&old, &new), &files(&to)).await;
+        update(way, &old, &new, &files(&to)).await;
         assert_eq!(shown(&to), shown(&new), "{way:?}");
-        let stream = update(way, (&new, &new), &files(&to)).await;
+        let stream = update(way, &new, &new, &files(&to)).await;
         assert!(stream.is_empty() || way == Method::Nothing, "{way:?}: nothing differs any more");
         assert_eq!(shown(&to), shown(&new), "{way:?}");
     }
@@ -154,7 +155,7 @@ async fn any_content_can_be_described() {
     volume(&old);
     change(&old.join("rootfs"));
     duplicate(&old, &to);
-    update(Method::Described, (&old, &new), &files(&to)).await;
+    update(Method::Described, &old, &new, &files(&to)).await;
     assert_eq!(shown(&to), shown(&new));
 }
 
@@ -172,7 +173,7 @@ async fn only_the_parts_that_differ_are_sent() {
     }
     let large = File::options().write(true).open(new.join("rootfs/large")).unwrap();
     large.write_all_at(b"x", 5_000_000).unwrap();
-    let stream = update(Method::Tree, (&old, &new), &files(&to)).await;
+    let stream = update(Method::Tree, &old, &new, &files(&to)).await;
     assert!(stream.len() < 300_000, "{}", stream.len());
     assert_eq!(shown(&to), shown(&new));
     assert!(is_same(state(&new), state(&to)).await.unwrap());
@@ -203,9 +204,9 @@ async fn a_file_that_was_replaced_under_its_old_time_is_sent() {
             duplicate(&old, &to);
             write_at(&new, "two", time);
             assert!(!is_same(state(&old), state(&new)).await.unwrap());
-            update(way, (&old, &new), &files(&to)).await;
+            update(way, &old, &new, &files(&to)).await;
             assert_eq!(std::fs::read(to.join("rootfs/library")).unwrap(), b"two", "{way:?} {time:?}");
-            let again = update(way, (&new, &new), &files(&to)).await;
+            let again = update(way, &new, &new, &files(&to)).await;
             assert!(again.is_empty(), "{way:?} {time:?}: nothing differs any more");
         }
     }
@@ -238,7 +239,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         keep_all(&volume).await;
         assert!(has("rootfs/a/same") && has("rootfs/library"));
     }
-    assert!(update(Method::Described, (&volume, &volume), &files(&to)).await.is_empty());
+    assert!(update(Method::Described, &volume, &volume, &files(&to)).await.is_empty());
     let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().changed;
     let before = changed();
     // The clock of a file system goes in steps.
@@ -246,7 +247,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         write_at(&volume, "two", TIME);
     }
     assert!(has("rootfs/a/same") && !has("rootfs/library"));
-    update(Method::Described, (&volume, &volume), &files(&to)).await;
+    update(Method::Described, &volume, &volume, &files(&to)).await;
     assert_eq!(std::fs::read(to.join("rootfs/library")).unwrap(), b"two");
     assert!(!to.join(crate::transfer::CHECKSUMS).exists(), "they are never sent");
     // Another directory has taken the place of the old one. Its files are as old as before.
@@ -281,7 +282,7 @@ async fn disks_are_compared_piece_by_piece() {
         disk(&new, &[(0, 1), (10 << 20, 5), (30 << 20, 4), (40 << 20, 6)]);
         disk(&to, if way == Method::Nothing { &[] } else { &before });
         let attached = Attached::Device { disk: to.join("root.img"), state: to.join("state"), size: SIZE };
-        let stream = update(way, (&old, &new), &attached).await;
+        let stream = update(way, &old, &new, &attached).await;
         assert!(stream.len() < if way == Method::Nothing { 5 << 20 } else { 3 << 20 }, "{way:?}: {}", stream.len());
         let [there, here] = [&to, &new].map(|volume| std::fs::read(volume.join("root.img")).unwrap());
         assert!(there == here, "{way:?}");
@@ -305,7 +306,8 @@ async fn progress_reaches_the_size_of_the_volume() {
     std::fs::write(new.join("rootfs/other"), vec![8; 20 << 20]).unwrap();
     let (bytes, disk) = measure(state(&new)).await.unwrap();
     assert_eq!((bytes, disk), (40 << 20, None));
-    let (mut stream, progress) = (Vec::new(), Progress::new());
+    let mut stream = Vec::new();
+    let progress = Progress::new();
     send_changes(Before::Tree(state(&old)), &state(&new), &mut stream).await.unwrap();
     receive_changes("test", &files(&to), &mut stream.as_slice(), &progress).await.unwrap();
     assert_eq!(progress.get().0, bytes);
@@ -379,7 +381,9 @@ type Edit = (u8, u8, u8);
 
 fn edit(root: &Path, (what, one, other): Edit) {
     let path = |name: u8| root.join(["a", "b", "c", "a/x", "a/y", "b/x"][usize::from(name % 6)]);
-    let (one, bits, other) = (path(one), u32::from(other % 8), path(other));
+    let one = path(one);
+    let bits = u32::from(other % 8);
+    let other = path(other);
     // Many of them are impossible, and change nothing.
     let _ = match what % 8 {
         0 | 1 => std::fs::write(&one, vec![what; usize::from(what) * 3_000]),
@@ -411,7 +415,7 @@ proptest! {
                 duplicate(&old, copy);
             }
             then.iter().for_each(|change| edit(&new.join("rootfs"), *change));
-            update(way, (&old, &new), &files(&to)).await;
+            update(way, &old, &new, &files(&to)).await;
             prop_assert_eq!(shown(&to), shown(&new));
             Ok(())
         })?;

@@ -70,13 +70,13 @@ impl Unpacker<'_> {
             if part == Part::Hole {
                 self.entry_context(name, sparse::punch(target.file, run.offset, run.length))?;
             } else {
-                self.data(name, (target, run), input)?;
+                self.data(name, target, run, input)?;
             }
             at = end;
         }
     }
 
-    fn data(&self, name: &[u8], (target, run): (Target<'_>, Run), input: &mut Reader) -> Result<(), Error> {
+    fn data(&self, name: &[u8], target: Target<'_>, run: Run, input: &mut Reader) -> Result<(), Error> {
         // A device waits for each hole, and has larger blocks.
         let grain = if self.disk.is_some_and(|(path, _)| !path.is_file()) { 16 * PAGE } else { PAGE };
         let mut to = run.offset;

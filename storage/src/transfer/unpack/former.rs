@@ -68,7 +68,9 @@ impl Unpacker<'_> {
 
     /// Replaces a file by a copy of its content. Nobody sees the state yet, so it may be missing for a moment.
     fn replace_by_copy(&self, name: &[u8], node: &Node) -> io::Result<File> {
-        let (directory, name, size) = (self.current(), OsStr::from_bytes(name), node.attributes().size);
+        let directory = self.current();
+        let name = OsStr::from_bytes(name);
+        let size = node.attributes().size;
         let from = node.reopen(true, false, false)?;
         // Its other names keep their protection.
         let flags = node.flags()?;

@@ -76,7 +76,8 @@ impl Input<'_> {
         head: &[u8],
         program: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> io::Result<bool> {
-        let (mut piece, mut got) = (vec![0; PIECE], head.len());
+        let mut piece = vec![0; PIECE];
+        let mut got = head.len();
         piece[..got].copy_from_slice(head);
         loop {
             match program.write_all(&piece[..got]).await {
@@ -97,7 +98,8 @@ mod tests {
 
     #[tokio::test]
     async fn parts_are_distinguished() {
-        let (mut stream, progress) = (Vec::new(), Progress::new());
+        let mut stream = Vec::new();
+        let progress = Progress::new();
         let mut out = Output { out: &mut stream, progress: &progress, in_pieces: true };
         for part in [&b"volume"[..], b"disk"] {
             out.piece(part).await.unwrap();
@@ -108,7 +110,8 @@ mod tests {
         for length in [stream.len(), stream.len() - 1] {
             let mut from = &stream[..length];
             let mut input = Input { from: &mut from, progress: &progress, in_pieces: true, left: 0 };
-            let (mut volume, mut disk) = (Vec::new(), Vec::new());
+            let mut volume = Vec::new();
+            let mut disk = Vec::new();
             assert!(input.give(b"a ", &mut volume).await.unwrap());
             assert_eq!(
                 (volume.as_slice(), input.give(b"", &mut disk).await.is_ok()),

@@ -115,7 +115,8 @@ impl Side {
 
     pub(super) fn cost(&self, work: impl FnOnce() -> Result<()>) -> Result<Cost> {
         let daemons = self.daemons();
-        let (before, begun) = (daemons.cpu()?, Instant::now());
+        let before = daemons.cpu()?;
+        let begun = Instant::now();
         work()?;
         Ok(Cost::new(begun.elapsed(), daemons.cpu()?.saturating_sub(before)))
     }

@@ -21,7 +21,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
 }
 
 fn down(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (name, api) = ("busy", bed.nodes[0].api());
+    let name = "busy";
+    let api = bed.nodes[0].api();
     ticker::start(&bed.nodes[0], name, &ticker::program("", CHANGES), Value::Null)?;
     let mut gaps = Sample::default();
     for round in 1..=MOVES {
@@ -35,13 +36,16 @@ fn down(report: &mut Report, bed: &Testbed) -> Result<()> {
 }
 
 fn sent(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (name, first) = ("idle", &bed.nodes[0]);
+    let name = "idle";
+    let first = &bed.nodes[0];
     let api = first.api();
     ticker::start(first, name, &ticker::program("", ""), Value::Null)?;
     first.basalt(&["exec", name, "--", "dd", "if=/dev/urandom", "of=/root/data", "bs=1M", "count=64"])?;
-    let (mut bytes, mut data) = (Sample::default(), Sample::default());
+    let mut bytes = Sample::default();
+    let mut data = Sample::default();
     for round in 1..=IDLE_MOVES {
-        let (from, to) = (&bed.nodes[(round - 1) % 3], &bed.nodes[round % 3]);
+        let from = &bed.nodes[(round - 1) % 3];
+        let to = &bed.nodes[round % 3];
         let before = sent_by(from)?;
         migration::relocate(&api, name, &to.name, None)?;
         bytes.push(sent_by(from)? - before);

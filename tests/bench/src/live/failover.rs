@@ -83,7 +83,8 @@ fn ages(bed: &Testbed) -> Result<Sample> {
     // The first copy is a full one, and takes longer than those that follow.
     let now = SystemTime::now();
     wait::until_true("the copy follows", LIMIT, || Ok(newest()? > now))?;
-    let (mut ages, begun) = (Sample::default(), Instant::now());
+    let mut ages = Sample::default();
+    let begun = Instant::now();
     while begun.elapsed() < WATCHED {
         ages.push_time(newest()?.elapsed().unwrap_or_default());
         std::thread::sleep(POLL);

@@ -27,7 +27,9 @@ pub fn measure(report: &mut Report) -> Result<()> {
     }
     println!("many files: two nodes, `btrfs` pools");
     let bed = Testbed::cluster(&Options { storage: "btrfs".into(), ..Options::real(2) })?;
-    let (first, api, file) = (&bed.nodes[0], bed.nodes[0].api().timeout(LIMIT), bed.dir().join("busybox.tar.gz"));
+    let first = &bed.nodes[0];
+    let api = bed.nodes[0].api().timeout(LIMIT);
+    let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
     first.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
     for name in ["full", "empty"] {

@@ -41,7 +41,8 @@ pub(super) fn launch(bed: &Testbed, owner: &Node) -> Result<()> {
 pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Result<()> {
     vms::remark_on_accelerator(report, first);
     let api = first.api().timeout(migration::BOOT);
-    let (mut pauses, mut ours) = (Sample::default(), Sample::default());
+    let mut pauses = Sample::default();
+    let mut ours = Sample::default();
     let route = bed.nodes.iter().cycle().skip_while(|node| node.name != first.name);
     for (from, to) in route.clone().zip(route.skip(1)).take(MOVES) {
         // A VM that boots, or has just moved, cannot release its vsock device.

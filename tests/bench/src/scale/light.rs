@@ -73,7 +73,8 @@ impl LightMembers {
             rustix::process::setpriority_process(None, -10).expect("root can raise its priority");
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().on_thread_start(enter).build()?;
-        let (address, directory) = (bed.fabric.gateway(), tempfile::tempdir_in(bed.dir())?);
+        let address = bed.fabric.gateway();
+        let directory = tempfile::tempdir_in(bed.dir())?;
         let host = runtime.block_on(runtime.spawn(async move {
             let supervisor = Supervisor::new(Shutdown::new());
             let options = basalt_raft::Options::new(directory.path().join("raft"), directory.path().join("identity"));
@@ -119,7 +120,8 @@ impl LightMembers {
 impl Host {
     async fn join(self: Arc<Self>, ticket: JoinTicket) -> Result<()> {
         let bind = || TcpListener::bind((self.address, 0));
-        let (public, internal) = (bind().await?, bind().await?);
+        let public = bind().await?;
+        let internal = bind().await?;
         let announcement = Announcement {
             api_address: public.local_addr()?.to_string(),
             cluster_address: internal.local_addr()?.to_string(),
@@ -133,19 +135,22 @@ impl Host {
         };
         let attempt = self.directory.path().join(ticket.name.as_str());
         let identity = join::ask(&attempt, &ticket, ticket.name.clone(), announcement.clone()).await?;
-        let (me, member) = (identity.node_id, self.start(&identity, internal).await?);
+        let me = identity.node_id;
+        let member = self.start(&identity, internal).await?;
         self.members.write().expect("no panic").insert(me, Arc::clone(&member));
 
         let secrets = member.view().secrets.clone();
         let certificate = basalt_api::serve::tls::public(&secrets.api_certificate, &secrets.api_key)?;
-        let (shutdown, slot) = (self.supervisor.shutdown(), TlsSlot::new(Some(certificate).into()));
+        let shutdown = self.supervisor.shutdown();
+        let slot = TlsSlot::new(Some(certificate).into());
         tokio::spawn(basalt_api::serve_tls(public, slot, Router::new(), Limits::within(1024), shutdown.token()));
         let peers = Arc::new(PeerClient::new(Arc::clone(&member), self.supervisor.clone()));
         peers.identify(tls::client_config(&identity)?);
         tokio::spawn(heartbeat::run(Arc::clone(&member), peers, Arc::default(), Default::default(), shutdown.clone()));
 
         propose(&*member, Command::Member(MemberCommand::Announce { id: me, announcement: announcement.into() })).await;
-        let (name, status) = (PoolName::new("default")?, PoolStatus::Ready { total: DISK });
+        let name = PoolName::new("default")?;
+        let status = PoolStatus::Ready { total: DISK };
         propose(&*member, Command::Pool(PoolCommand::Status { name, node: me, status })).await;
         Ok(())
     }
@@ -163,7 +168,8 @@ impl Host {
             let light = LightMember::new(identity, replica)?;
             self.followers.write().expect("no panic").push(Arc::clone(&light));
             (member, raft) = (light.clone(), light.service());
-            let (following, served) = (Arc::clone(&light), Arc::clone(&light));
+            let following = Arc::clone(&light);
+            let served = Arc::clone(&light);
             tokio::spawn(async move { following.follow_relays().await });
             serve = Arc::new(move |stream| Box::pin(Arc::clone(&served).serve_frames(stream)) as _);
             Some(light)
@@ -184,7 +190,8 @@ impl Host {
     }
 
     async fn report_instances(self: Arc<Self>) {
-        let (mut view, mut reported) = (self.replica.view(), BTreeSet::new());
+        let mut view = self.replica.view();
+        let mut reported = BTreeSet::new();
         loop {
             let before = view;
             view = self.replica.changed_since(before.version).await;
@@ -206,7 +213,9 @@ impl Host {
 /// The owner of a new instance, if that is one of these `members`, and its report.
 fn created(instance: &Instance, members: &BTreeMap<NodeId, Arc<dyn Cluster>>) -> Option<(Arc<dyn Cluster>, Command)> {
     let (owner, epoch) = instance.placement.owner()?;
-    let (generation, request, at) = (instance.generation, instance.run.request, instance.created_at);
+    let generation = instance.generation;
+    let request = instance.run.request;
+    let at = instance.created_at;
     let report = Report { epoch, generation, phase: Phase::Stopped, made: true, request, reason: None, at };
     Some((Arc::clone(members.get(&owner)?), Command::Instance(InstanceCommand::Report { id: instance.id, report })))
 }

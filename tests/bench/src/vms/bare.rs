@@ -56,7 +56,8 @@ pub(super) struct Line {
 impl Line {
     /// With the files of one directory in another.
     pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
-        let (from, to) = (from.to_string_lossy(), to.to_string_lossy());
+        let from = from.to_string_lossy();
+        let to = to.to_string_lossy();
         self.arguments.iter_mut().for_each(|argument| *argument = argument.replace(&*from, &to));
         self
     }
@@ -98,8 +99,10 @@ impl Line {
         let _ = std::fs::remove_dir_all(directory);
         std::fs::create_dir_all(directory.join("vsock")).context("a directory for bare QEMU")?;
         let vsock = self.vsock(node)?;
-        let (control, log) = (directory.join("qmp.sock"), directory.join("qemu.log"));
-        let (listener, output) = (UnixListener::bind(&control)?, File::create(&log)?);
+        let control = directory.join("qmp.sock");
+        let log = directory.join("qemu.log");
+        let listener = UnixListener::bind(&control)?;
+        let output = File::create(&log)?;
         let mut command = node.inside(Path::new("bash"));
         command.args(["-c", BEGIN, "bash"]).args(&self.arguments).env("LC_ALL", "C");
         command.stdin(OwnedFd::from(listener)).stdout(output.try_clone()?).stderr(output);

@@ -29,7 +29,8 @@ impl Console {
     pub(super) fn run(&mut self, command: &str) -> Result<()> {
         // The quotes keep the echo of what is typed from looking like the answer.
         self.0.write_all(format!("{command}; echo \"=$?= en\"ded\r").as_bytes())?;
-        let (mut said, mut buffer) = (String::new(), [0; 4096]);
+        let mut said = String::new();
+        let mut buffer = [0; 4096];
         while !said.contains("= ended") {
             let length = self.0.read(&mut buffer).with_context(|| format!("{command}: {said}"))?;
             ensure!(length > 0, "the guest has ended: {said}");

@@ -25,7 +25,8 @@ pub(super) fn measure(report: &mut Report, node: &Node) -> Result<()> {
         node.basalt(&line)?;
     }
     wait::until_true("all VMs have a state", LIMIT, || Ok(is_complete(&api.get(LIST)?)))?;
-    let (mut connection, mut times) = (api.connect()?, Sample::default());
+    let mut connection = api.connect()?;
+    let mut times = Sample::default();
     for _ in 0..REQUESTS {
         let begun = Instant::now();
         let answer = connection.request("GET", LIST, "application/json", b"")?;

@@ -18,14 +18,17 @@ const TRACE: &str = "raw.qemu=-msg timestamp=on -trace runstate_set";
 const LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
     // The first start is not counted: it makes the VM's keys and the variables of its firmware.
     node.basalt(&["launch", NAME, "--vm", "--empty", "-d", "root,size=64MiB", "-c", TRACE])?;
-    let (original, directory) = (Original::of(node)?, bed.dir().join("bare"));
+    let original = Original::of(node)?;
+    let directory = bed.dir().join("bare");
     super::remark_on_accelerator(report, node);
     let line = original.line(&directory);
     api.act(NAME, "stop", true)?;
-    let (mut ours, mut theirs) = (Sample::default(), Sample::default());
+    let mut ours = Sample::default();
+    let mut theirs = Sample::default();
     for is_ours in turns(ROUNDS) {
         if is_ours {
             let asked = SystemTime::now();

@@ -41,13 +41,15 @@ pub fn measure(report: &mut Report) -> Result<()> {
         return Ok(());
     }
     let bed = Testbed::cluster(&Options::real(2))?;
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api().timeout(migration::BOOT));
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api().timeout(migration::BOOT);
     // Without an interface, which only one of the two could have.
     let options = ["--no-profiles", "-s", "default", "-c", TRACE];
     migration::launch_vm(&bed, NAME, node, &[&options[..], &migration::SMALL, &["-climits.memory=768MiB"]].concat())?;
     node.basalt(&["config", "set", "cluster.migration_channels=2"])?;
     super::remark_on_accelerator(report, node);
-    let (first, volume) = (Original::of(node)?, bed.dir().join("bare-volume"));
+    let first = Original::of(node)?;
+    let volume = bed.dir().join("bare-volume");
     api.act(NAME, "stop", true)?;
     host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;
     api.act(NAME, "start", false)?;
@@ -132,7 +134,8 @@ impl Moves {
 
     /// Migrates our VM.
     fn migrate(&mut self, bed: &Testbed) -> Result<()> {
-        let (from, to) = (self.node(bed), &bed.nodes[(self.count + 1) % 2]);
+        let from = self.node(bed);
+        let to = &bed.nodes[(self.count + 1) % 2];
         // A VM that has just moved cannot release its vsock device.
         migration::wait_for_agent(from, NAME)?;
         // The source removes its log.
@@ -189,8 +192,10 @@ impl<'a> Twin<'a> {
 
     fn migrate(&mut self, limit: u64) -> Result<()> {
         let next = (self.moves.count + 1) % 2;
-        let (line, node) = (self.lines[next].clone().with(&["-incoming", "defer"]), &self.bed.nodes[next]);
-        let (mut target, uri) = (line.start(node)?, format!("tcp:{}:{}", node.address, 4400 + self.moves.count));
+        let line = self.lines[next].clone().with(&["-incoming", "defer"]);
+        let node = &self.bed.nodes[next];
+        let mut target = line.start(node)?;
+        let uri = format!("tcp:{}:{}", node.address, 4400 + self.moves.count);
         target.run("migrate-set-parameters", json!({"tls-creds": "server"}))?;
         let multifd = json!({"capabilities": [{"capability": "multifd", "state": true}]});
         target.run("migrate-set-capabilities", multifd.clone())?;

@@ -21,8 +21,11 @@ const ROUNDS: usize = repeats(8);
 const MEBIBYTES: u32 = 128;
 
 pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let (disk, directory, volume) = (bed.dir().join("disk.img"), bed.dir().join("bare"), bed.dir().join("bare-volume"));
+    let node = &bed.nodes[0];
+    let api = bed.nodes[0].api();
+    let disk = bed.dir().join("disk.img");
+    let directory = bed.dir().join("bare");
+    let volume = bed.dir().join("bare-volume");
     File::create(&disk)?.set_len(u64::from(MEBIBYTES) << 20)?;
     let device = format!("data,type=disk,source={}", disk.display());
     // Without an interface, which only one of the two could have.
@@ -34,7 +37,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     api.act(NAME, "start", false)?;
     let original = Original::of(node)?;
     let bare = original.line(&directory).moved(&original.volume, &volume).beside(&disk).start(node)?;
-    let (mut ours, mut theirs) = (Guest::of(original.pid, &original.directory)?, Guest::of(bare.pid(), &directory)?);
+    let mut ours = Guest::of(original.pid, &original.directory)?;
+    let mut theirs = Guest::of(bare.pid(), &directory)?;
     for guest in [&mut ours, &mut theirs] {
         guest.prepare()?;
     }

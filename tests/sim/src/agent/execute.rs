@@ -21,7 +21,7 @@ pub(super) struct Observed {
 }
 
 /// After a failed step: reports it, if the cluster needs to know.
-pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failure): (HostStep, Observed)) {
+pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, step: HostStep, failure: Observed) {
     let id = target.id;
     world.count("failed steps");
     world.note(|| format!("{at}: {step:?} of {id} failed: {}", failure.reason));
@@ -51,7 +51,8 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failu
 
 /// Proposes a message of the plan to the cluster.
 pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: Message) {
-    let (id, epoch) = (target.id, target.epoch);
+    let id = target.id;
+    let epoch = target.epoch;
     let command = match message {
         Message::Report { phase, made, reason } => {
             let reason = reason.unwrap_or_default();
@@ -70,7 +71,9 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
                 let abort = Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason });
                 world.propose(Proposer::Background(at), at, abort);
             }
-            let (intent, stop, now) = (Intent::Deleted, StopMode::default(), world.clock(at));
+            let intent = Intent::Deleted;
+            let stop = StopMode::default();
+            let now = world.clock(at);
             Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: now })
         }
         Message::SnapshotTaken(snapshot) => {

@@ -127,7 +127,8 @@ fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), 
                 Task::Restore => trip.is_some_and(|trip| trip.origin == member.id),
             };
             if wrong && !explained {
-                let (name, place) = (&instance.name, &instance.placement);
+                let name = &instance.name;
+                let place = &instance.placement;
                 return Err(format!("{:?} of {} is done, and {name} is {place:?}, {trip:?}", order.task, member.name));
             }
         }

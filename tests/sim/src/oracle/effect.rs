@@ -25,7 +25,8 @@ pub(crate) fn may_restore(world: &World, at: NodeId, id: InstanceId, snapshot: S
         return Err(format!("{at} restores {id} while its guest is running"));
     }
     let pending = world.log.head().instances.get(&id).is_none_or(|i| i.pending_restore().is_some());
-    let (now, then) = (host.volumes.get(&id).map(|v| v.content), world.snapshot_contents.get(&snapshot).copied());
+    let now = host.volumes.get(&id).map(|v| v.content);
+    let then = world.snapshot_contents.get(&snapshot).copied();
     if pending || now == then {
         Ok(())
     } else {
@@ -55,7 +56,8 @@ pub(crate) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<()
     // A restore gives up the guest's present state anyway.
     let running = |g: &&basalt_driver::GuestStatus| g.state == State::Running && target.job.is_none();
     let Some(guest) = world.nodes[&at].host.guests.get(&target.id).filter(running) else { return Ok(()) };
-    let (from, to) = (guest.start + 1, target.run.start);
+    let from = guest.start + 1;
+    let to = target.run.start;
     let asked = world.restarts.range((target.id, from)..=(target.id, to.max(from))).next().is_some();
     if target.run.intent == Intent::Running && !asked && target.autostart != Some(true) {
         Err(format!("{at} replaces the running guest of {}, without a request", target.id))

@@ -22,7 +22,8 @@ pub(super) fn screen(bed: &Bed) {
     // The port is in the client's network namespace.
     let port = address.trim().strip_prefix("vnc://127.0.0.1:").unwrap();
     let (mut viewer, far) = UnixStream::pair().unwrap();
-    let (input, output) = (OwnedFd::from(far.try_clone().unwrap()), OwnedFd::from(far));
+    let input = OwnedFd::from(far.try_clone().unwrap());
+    let output = OwnedFd::from(far);
     let mut relay = bed.tool(&["busybox", "nc", "127.0.0.1", port]).stdin(input).stdout(output).spawn().unwrap();
     viewer.set_read_timeout(Some(TIMEOUT)).unwrap();
     view(&mut viewer);
@@ -48,7 +49,8 @@ fn view(server: &mut UnixStream) {
     assert_eq!(read(server), [0; 4], "that is accepted");
     // The screen may be shared.
     server.write_all(&[1]).unwrap();
-    let (size, format) = (read::<4>(server), read::<16>(server));
+    let size = read::<4>(server);
+    let format = read::<16>(server);
     let mut name = vec![0; u32::from_be_bytes(read(server)) as usize];
     server.read_exact(&mut name).unwrap();
     assert_eq!(name, b"QEMU (v1)");
@@ -69,7 +71,8 @@ fn browser(bed: &Bed) {
     let api = bed.bed.nodes.iter().find(|node| node.name != bed.home).unwrap().api();
     let started = api.call("POST", "/1.0/instances/v1/console", &json!({"type": "vnc", "force": true})).unwrap();
     let operation = started.metadata().unwrap();
-    let (id, secret) = (operation["id"].as_str().unwrap(), operation["metadata"]["fds"]["0"].as_str().unwrap());
+    let id = operation["id"].as_str().unwrap();
+    let secret = operation["metadata"]["fds"]["0"].as_str().unwrap();
     let mut socket = UnixStream::connect(api.socket()).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = format!(

@@ -120,7 +120,8 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
     let Some(name) = identity.strip_prefix("tls/") else {
         bail!("{identity:?} is not tls/NAME: `basalt auth user` adds local users, and `basalt auth token` API tokens");
     };
-    let (client, wanted) = (context.client()?, TlsPost { name: name.to_owned(), groups, ..TlsPost::default() });
+    let client = context.client()?;
+    let wanted = TlsPost { name: name.to_owned(), groups, ..TlsPost::default() };
     let Some(file) = file else {
         let token = client.pending_identity(&wanted).await?;
         output::note(format!("Token for {identity}, valid once; on the client, run `basalt remote add NAME TOKEN`:"));

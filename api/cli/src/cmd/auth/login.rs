@@ -25,7 +25,8 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
-    let (client, logins) = (context.client()?, Path::of("auth/logins"));
+    let client = context.client()?;
+    let logins = Path::of("auth/logins");
     match command {
         Command::List { all, output } => {
             let found: Vec<Login> =

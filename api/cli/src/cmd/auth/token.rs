@@ -37,12 +37,14 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
-    let (client, tokens) = (context.client()?, Path::of("auth/identities/bearer"));
+    let client = context.client()?;
+    let tokens = Path::of("auth/identities/bearer");
     match command {
         Command::Create { name, groups, expiry, subnets } => {
             let wanted = ApiTokenPost { name, groups, expiry: expiry.unwrap_or_default(), subnets };
             let ApiToken { name, token, groups, expires_at, .. } = client.post(tokens, &wanted).await?;
-            let (groups, expiry) = (groups.join(", "), expiry_text(&expires_at));
+            let groups = groups.join(", ");
+            let expiry = expiry_text(&expires_at);
             output::note(format!("Token {name} (groups: {groups}; expires: {expiry}). It is not shown again:"));
             output::line(token)
         }
@@ -66,7 +68,8 @@ fn table(tokens: &[Identity]) -> Table {
     for token in tokens {
         let state = super::identity::state(token).to_owned();
         let Identity { name, groups, subnets, expires_at, maker, .. } = token.clone();
-        let (subnets, expiry) = (subnets.unwrap_or_default().join("\n"), expiry_text(&expires_at.unwrap_or_default()));
+        let subnets = subnets.unwrap_or_default().join("\n");
+        let expiry = expiry_text(&expires_at.unwrap_or_default());
         table.row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default(), state]);
     }
     table

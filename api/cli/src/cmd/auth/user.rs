@@ -35,7 +35,8 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
-    let (client, users) = (context.client()?, Path::of("auth/identities/local"));
+    let client = context.client()?;
+    let users = Path::of("auth/identities/local");
     match command {
         Command::Create { name, groups } => {
             let link: Link = client.post(users, &UserPost { name: name.clone(), groups }).await?;
@@ -59,7 +60,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             print_recovery_codes(&enrolled.recovery_codes)
         }
         Command::DisableTotp => {
-            let (password, code) = (secret("Password")?, secret("Code, or a recovery code")?);
+            let password = secret("Password")?;
+            let code = secret("Code, or a recovery code")?;
             let wanted = TotpPost { password, code, ..TotpPost::default() };
             client.apply(Method::POST, Path::of("auth/account/totp/disable"), Some(&wanted)).await?;
             context.say("Removed your second factor")

@@ -57,9 +57,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             file::list(&client, place(backup.find(&client).await?, &directory)).await
         }
         Command::Pull { backup, mut paths, directories, dereference } => {
-            let (tree, target) = (backup.find(&client).await?, paths.pop().unwrap_or_default());
+            let tree = backup.find(&client).await?;
+            let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| place(tree.clone(), path)).collect();
-            Box::pin(file::pull(context, &client, (sources, &target), directories, dereference.into())).await
+            Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await
         }
     }
 }

@@ -32,7 +32,8 @@ impl LocalFile {
         let (head, rest) = bytes.split_at(to_boundary.min(bytes.len()));
         let write =
             |start: usize, end: usize| self.file.as_file().write_all_at(&bytes[start..end], self.length + start as u64);
-        let (mut start, mut end) = (0, 0);
+        let mut start = 0;
+        let mut end = 0;
         for block in std::iter::once(head).chain(rest.chunks(BLOCK)) {
             if *block == [0; BLOCK][..block.len()] {
                 write(start, end)?;
@@ -85,7 +86,8 @@ mod tests {
     #[test]
     fn zeros_become_holes_for_any_size_of_write() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, mut content) = (directory.path().join("file"), vec![0; 4 << 20]);
+        let path = directory.path().join("file");
+        let mut content = vec![0; 4 << 20];
         content[BLOCK - 1..3 * BLOCK + 1].fill(1);
         content[1 << 20] = 2;
         for size in [1000, BLOCK, 70_001, content.len()] {

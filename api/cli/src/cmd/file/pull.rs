@@ -20,7 +20,8 @@ use crate::{output, progress};
 pub(crate) async fn pull(
     context: &Context,
     client: &Client,
-    (sources, target): (Vec<Place>, &str),
+    sources: Vec<Place>,
+    target: &str,
     directories: Directories,
     links: Links,
 ) -> Result<()> {
@@ -86,7 +87,8 @@ async fn tree(
     recursive: bool,
 ) -> Result<usize> {
     let mut skipped = 0;
-    let (mut open, mut first) = (vec![(from, to.to_owned())], Some(found));
+    let mut open = vec![(from, to.to_owned())];
+    let mut first = Some(found);
     // Set the permissions of directories at the end: read-only directories could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
     while let Some((from, to)) = open.pop() {

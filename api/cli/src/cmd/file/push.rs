@@ -16,7 +16,8 @@ use crate::progress;
 pub(crate) async fn push(
     context: &Context,
     client: &Client,
-    (sources, target): (&[String], Place),
+    sources: &[String],
+    target: Place,
     directories: Directories,
     set: Set,
 ) -> Result<()> {

@@ -55,7 +55,9 @@ fn types(head: &[u8]) -> Vec<&[u8]> {
 fn partitions(head: &[u8], sector: usize) -> Option<Vec<&[u8]>> {
     let table = head.get(sector..)?.strip_prefix(b"EFI PART")?;
     let number = |at: usize| table.get(at - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
-    let (start, count, size) = (number(72)?, number(80)?, number(84)?);
+    let start = number(72)?;
+    let count = number(80)?;
+    let size = number(84)?;
     let entries = head.get(start.checked_mul(sector)?..)?;
     Some(entries.chunks_exact(size.max(128)).take(count).map(|entry| &entry[..16]).collect())
 }
@@ -92,7 +94,8 @@ mod tests {
     #[test]
     fn the_partition_table_says_what_starts_a_disk() {
         let linux = [0xaf; 16];
-        let (uefi, bios) = (Some(Firmware::Uefi), Some(Firmware::Bios));
+        let uefi = Some(Firmware::Uefi);
+        let bios = Some(Firmware::Bios);
         for (disk, wanted) in [
             (gpt(512, &[linux, EFI_SYSTEM], b""), uefi),
             (gpt(4096, &[EFI_SYSTEM], b""), uefi),

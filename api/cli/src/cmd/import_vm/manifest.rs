@@ -90,10 +90,8 @@ mod tests {
         std::fs::write(directory.path().join("a (1).ovf"), "abc").unwrap();
         let find = |name: &str| Stored::beside(directory.path(), name);
         let check = |text: &str| verify(&read(text, find)?, Box::new(|_, _| {}));
-        let (sha1, sha256) = (
-            "a9993e364706816aba3e25717850c26c9cd0d89d",
-            "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD",
-        );
+        let sha1 = "a9993e364706816aba3e25717850c26c9cd0d89d";
+        let sha256 = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";
         check(&format!("SHA1(a (1).ovf)= {sha1}\r\nsha2-256(a (1).ovf)={sha256}\r\n\r\nSHA256(gone.iso)= 00\r\n"))
             .unwrap();
         for (text, why) in [

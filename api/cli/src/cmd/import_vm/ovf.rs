@@ -159,7 +159,8 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     let is_plain = ["", "identity"].contains(&known.attribute("compression"));
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
     ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} split into chunks: export it as a single file");
-    let (id, source) = (id.to_owned(), href.to_owned());
+    let id = id.to_owned();
+    let source = href.to_owned();
     vm.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
     Ok(())
 }
@@ -184,7 +185,8 @@ fn add_nic(vm: &mut Vm, item: &Element, extension: Option<&Element>) {
     let adapters = network.into_iter().flat_map(|network| network.all("Adapter"));
     let adapter = adapters.filter(|adapter| adapter.attribute("enabled") == "true").nth(vm.nics.len());
     let mac = mac(item.text_of("Address")).or_else(|| mac(adapter?.attribute("MACAddress")));
-    let (number, network) = ((vm.nics.len() + 1).to_string(), item.text_of("Connection").to_owned());
+    let number = (vm.nics.len() + 1).to_string();
+    let network = item.text_of("Connection").to_owned();
     if flag(item.text_of("AutomaticAllocation")) == Some(false) {
         return vm.add_disconnected(&number, mac, network);
     }

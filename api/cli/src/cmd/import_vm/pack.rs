@@ -33,7 +33,8 @@ pub(super) fn before(index: &Index, runs: &Runs) -> Result<Vec<u8>> {
         record("GNU.sparse.realsize", &runs.size.to_string()),
         record("size", &stored.to_string()),
     ];
-    let (index, records) = (serde_json::to_vec_pretty(index)?, records.concat().into_bytes());
+    let index = serde_json::to_vec_pretty(index)?;
+    let records = records.concat().into_bytes();
     Ok([
         header("backup/index.yaml", b'0', index.len() as u64),
         padded(index),

@@ -88,11 +88,11 @@ impl Plan {
         let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the VM has no name: specify one with --name")?;
         let mut config = config(vm, firmware, &cluster.keys)?;
-        config.extend(known(vm.config.clone(), (&cluster.keys, INSTANCE), warnings));
+        config.extend(known(vm.config.clone(), &cluster.keys, INSTANCE, warnings));
         let buses = buses(vm, bus, &cluster.keys, warnings);
         let mut disks = Vec::new();
         for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(sizes)) {
-            let keys = known(disk_keys(disk, number == 1, bus.as_deref(), warnings), (&cluster.keys, DISK), warnings);
+            let keys = known(disk_keys(disk, number == 1, bus.as_deref(), warnings), &cluster.keys, DISK, warnings);
             let device = format!("disk{number}");
             disks.push(Extra { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
         }
@@ -176,7 +176,7 @@ impl Extra {
 }
 
 /// Keeps the keys that the server knows for such objects.
-fn known(mut keys: Map, (all, objects): (&Configuration, Objects), warnings: &mut Vec<String>) -> Map {
+fn known(mut keys: Map, all: &Configuration, objects: Objects, warnings: &mut Vec<String>) -> Map {
     keys.retain(|key, _| {
         let is_known = reference::find(all, objects, key).is_some();
         warnings.extend((!is_known).then(|| format!("{UNKNOWN}: {key}")));

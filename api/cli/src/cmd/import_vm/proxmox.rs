@@ -41,7 +41,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     let scsi = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
     for (kind, bus) in DRIVES.into_iter().zip([Some(Bus::Sata), scsi, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
         for (key, value) in file::take_numbered(&mut keys, kind) {
-            devices::drive(&mut vm, (key, value), bus);
+            devices::drive(&mut vm, key, value, bus);
         }
     }
     ensure!(has_memory || !vm.disks.is_empty(), "contains no virtual machine configuration for Proxmox");
@@ -84,7 +84,8 @@ fn size(vm: &mut Vm, keys: &mut file::Keys<'_>) {
 /// Puts the VM's boot disk first: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
 fn boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
-    let (order, letters) = (options.take("order"), options.take("legacy"));
+    let order = options.take("order");
+    let letters = options.take("legacy");
     let order: Vec<&str> = order.or(disk).unwrap_or_default().split(';').collect();
     let position = |id: &str| vm.disks.iter().position(|disk| disk.id == id);
     let mut before = order.iter().take_while(|id| position(id).is_none());

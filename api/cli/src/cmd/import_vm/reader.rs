@@ -154,7 +154,9 @@ impl Reader {
         out: &mut W,
         notify: &mut Progress,
     ) -> Result<()> {
-        let (mut ready, mut done, all) = (Vec::new(), 0, runs.bytes());
+        let mut ready = Vec::new();
+        let mut done = 0;
+        let all = runs.bytes();
         for piece in runs.pieces(PIECE) {
             let length = usize::try_from(piece.end - piece.start)?;
             let asked = ask(&mut self.socket, piece.start, length).await;
@@ -223,7 +225,9 @@ fn broken(image: &Image, error: &io::Error) -> anyhow::Error {
 
 /// Chooses the only disk of the server, and returns its size.
 async fn greet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) -> io::Result<u64> {
-    let (hello, option, _style) = (socket.read_u64().await?, socket.read_u64().await?, socket.read_u16().await?);
+    let hello = socket.read_u64().await?;
+    let option = socket.read_u64().await?;
+    let _style = socket.read_u16().await?;
     if (hello, option) != (HELLO, OPTION) {
         return Err(io::Error::from(io::ErrorKind::InvalidData));
     }
@@ -245,7 +249,9 @@ async fn ask<S: AsyncWrite + Unpin>(socket: &mut S, offset: u64, length: usize) 
 }
 
 async fn answer<S: AsyncRead + Unpin>(socket: &mut S, data: &mut [u8]) -> io::Result<()> {
-    let (reply, error, _number) = (socket.read_u32().await?, socket.read_u32().await?, socket.read_u64().await?);
+    let reply = socket.read_u32().await?;
+    let error = socket.read_u32().await?;
+    let _number = socket.read_u64().await?;
     match (reply, i32::try_from(error)) {
         (REPLY, Ok(0)) => socket.read_exact(data).await.map(drop),
         // The numbers are those of Linux.

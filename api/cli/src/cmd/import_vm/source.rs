@@ -182,7 +182,9 @@ fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Resul
 /// Checks that the file which was found for a disk holds one of the described size.
 pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
     let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= ROUNDING) else { return Ok(()) };
-    let (id, file, [size, described]) = (&disk.id, file.display(), [size, described].map(output::bytes));
+    let id = &disk.id;
+    let file = file.display();
+    let [size, described] = [size, described].map(output::bytes);
     bail!(
         "{file} contains a disk of {size}, but {id} is {described}: specify the correct file, or confirm this \
          one, with --disk {id}=FILE"
@@ -219,7 +221,8 @@ mod tests {
             }
             builder.into_inner().unwrap();
         };
-        let (sum, disk) = ("SHA1(lab-disk001.vmdk)= 00", "lab-disk001.vmdk");
+        let sum = "SHA1(lab-disk001.vmdk)= 00";
+        let disk = "lab-disk001.vmdk";
         pack(&[("lab.ovf", OVF), ("lab.mf", sum), (disk, "data")]);
         let source = read(&path, &[]).unwrap();
         assert_eq!((source.vm.name.as_str(), source.sums.len()), ("lab", 1));

@@ -87,9 +87,11 @@ impl Stored {
 pub(super) fn members(archive: &Path) -> Result<Vec<(String, Stored)>> {
     let mut file = File::open(archive).context("cannot be read")?;
     let length = file.metadata().context("cannot be read")?.len();
-    let (mut members, mut at) = (Vec::new(), 0);
+    let mut members = Vec::new();
+    let mut at = 0;
     // What extension headers say of the next member.
-    let (mut name, mut long) = (None, None);
+    let mut name = None;
+    let mut long = None;
     while members.len() < MAX_MEMBERS {
         let mut header = Header::new_old();
         file.seek(SeekFrom::Start(at)).context("cannot be read")?;

@@ -58,7 +58,8 @@ impl Filter {
 
 /// Whether each part of `short` begins the same part of `key`, as `u.colour` does for `user.colour`.
 fn is_short_for(short: &str, key: &str) -> bool {
-    let (short, key): (Vec<&str>, Vec<&str>) = (short.split('.').collect(), key.split('.').collect());
+    let short: Vec<&str> = short.split('.').collect();
+    let key: Vec<&str> = key.split('.').collect();
     short.len() == key.len() && key.iter().zip(&short).all(|(part, beginning)| part.starts_with(beginning))
 }
 

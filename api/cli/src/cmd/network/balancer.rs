@@ -179,7 +179,8 @@ async fn list(client: &Client, network: &str, output: Output) -> Result<()> {
     output.list(&balancers, || {
         let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "BACKENDS", "PORTS"]);
         for b in &balancers {
-            let (backends, ports) = (b.backends.len().to_string(), b.ports.len().to_string());
+            let backends = b.backends.len().to_string();
+            let ports = b.ports.len().to_string();
             table.row([&b.listen_address, &b.description, &backends, &ports]);
         }
         table

@@ -94,7 +94,8 @@ fn ports(way: &PacketPath) -> Table {
             (true, true) => "UP",
             (true, false) => "DOWN",
         };
-        let (addresses, device) = (port.addresses.join(" "), port.device.clone());
+        let addresses = port.addresses.join(" ");
+        let device = port.device.clone();
         table.row([name, device, addresses, port.location.clone(), port.bound.clone(), state.to_owned()]);
     }
     table

@@ -188,5 +188,5 @@ async fn send(
         post.source.secrets = other.secrets;
         to.create_instance(&post).await
     };
-    Box::pin(remote_copy::copy(context, (from, &to), (destination.mode, &doing), send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &to, destination.mode, &doing, send, receive)).await
 }

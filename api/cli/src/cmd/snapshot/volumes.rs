@@ -79,7 +79,8 @@ async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Ve
 pub(super) async fn restore(
     context: &Context,
     client: &Client,
-    (instance, name): (&str, &str),
+    instance: &str,
+    name: &str,
     with_volumes: bool,
     root: impl Future<Output = Result<()>>,
 ) -> Result<()> {
@@ -152,7 +153,7 @@ async fn is_copied(client: &Client, own: &Instance, taken_at: &str, users: &[Ins
     Ok(time(taken_at) < time(&own.created_at))
 }
 
-pub(super) async fn delete(context: &Context, client: &Client, (instance, name): (&str, &str)) -> Result<()> {
+pub(super) async fn delete(context: &Context, client: &Client, instance: &str, name: &str) -> Result<()> {
     let found = client.instance(instance).await.map_err(state::named(instance))?.value;
     for volume in attached(client, &found, name).await? {
         let Some(name) = &volume.snapshot else { continue };

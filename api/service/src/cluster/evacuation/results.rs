@@ -9,8 +9,10 @@ use crate::render;
 /// Compares the instances of a `forecast` before and after the order. Those that were deleted meanwhile are left out.
 pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView) -> Vec<Plan> {
     let result = |forecast: Forecast| {
-        let (old, new) = (before.instances.get(&forecast.id)?, after.instances.get(&forecast.id)?);
-        let ((from, _), (to, _)) = (old.placement.owner()?, new.placement.owner()?);
+        let old = before.instances.get(&forecast.id)?;
+        let new = after.instances.get(&forecast.id)?;
+        let (from, _) = old.placement.owner()?;
+        let (to, _) = new.placement.owner()?;
         let guest = match (old.runs(), new.runs()) {
             (true, true) if old.run.start == new.run.start => Guest::Runs,
             (_, true) => Guest::Restarts,

@@ -101,7 +101,8 @@ impl NewVolumes {
             let old = format!("{}/{}", saved.pool, saved.name);
             self.warnings.push(format!("storage volume {old} is being restored as {pool}/{name}"));
         }
-        let (id, epoch) = (volume.id, volume.epoch);
+        let id = volume.id;
+        let epoch = volume.epoch;
         self.assume(&Command::Volume(VolumeCommand::Create {
             volume: Box::new(volume.clone()),
             snapshots: snapshots.clone(),
@@ -129,7 +130,8 @@ impl NewVolumes {
 
     /// Checks the name, the quotas and the restrictions of the instance before any data is read.
     pub(crate) fn check(&mut self, (instance, snapshots, _): &Root) -> Result<(), Error> {
-        let (instance, snapshots) = (Box::new(instance.clone()), snapshots.clone());
+        let instance = Box::new(instance.clone());
+        let snapshots = snapshots.clone();
         self.assume(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
     }
 

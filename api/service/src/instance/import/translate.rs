@@ -210,7 +210,8 @@ mod tests {
     }
 
     fn translated(pool: &str, foreign: &Foreign<'_>) -> Translated {
-        let (view, pool) = (view(), PoolName::new(pool).unwrap());
+        let view = view();
+        let pool = PoolName::new(pool).unwrap();
         let project = ProjectName::default_project();
         let place = Place { view: &view, project: &project, pool: &pool, kind: Kind::Container };
         let mut translated = place.translate(foreign);
@@ -263,11 +264,14 @@ mod tests {
     #[test]
     fn a_new_name_costs_only_the_addresses_that_are_taken() {
         let nic = |mac: &str| map(&[("type", "nic"), ("nictype", "p2p"), ("hwaddr", mac)]);
-        let (taken, free) = (nic("00:16:3e:00:00:01"), nic("00:16:3e:00:00:02"));
-        let (mut state, mut other) = (ClusterState::clone(&view()), testing::profile("other"));
+        let taken = nic("00:16:3e:00:00:01");
+        let free = nic("00:16:3e:00:00:02");
+        let mut state = ClusterState::clone(&view());
+        let mut other = testing::profile("other");
         other.devices.insert("eth0".into(), taken.clone());
         state.profiles.insert((other.project.clone(), other.name.clone()), other);
-        let (view, pool) = (StateView::new(Version(1), Arc::new(state)), PoolName::new("default").unwrap());
+        let view = StateView::new(Version(1), Arc::new(state));
+        let pool = PoolName::new("default").unwrap();
         let place = Place { view: &view, project: &ProjectName::default_project(), pool: &pool, kind: Kind::Container };
         let devices = Devices::from([("eth0".to_owned(), taken), ("eth1".to_owned(), free.clone())]);
         let found = basalt_types::instance::Instance { devices, ..Default::default() };
@@ -279,7 +283,9 @@ mod tests {
 
     #[test]
     fn the_root_disk_stays_in_the_profile() {
-        let (none, devices, profiles) = (Map::new(), testing::root_disk("dir0"), ["default".to_owned()]);
+        let none = Map::new();
+        let devices = testing::root_disk("dir0");
+        let profiles = ["default".to_owned()];
         let foreign = Foreign {
             architecture: "x86_64",
             description: "",

@@ -28,7 +28,8 @@ pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> R
 pub fn with_volumes(
     view: &StateView,
     project: &ProjectName,
-    (index, has_volumes): (&Index, bool),
+    index: &Index,
+    has_volumes: bool,
     me: NodeId,
 ) -> Option<MemberName> {
     let is_copied = |device: &String| has_volumes && index.volumes.iter().any(|volume| volume.devices.contains(device));

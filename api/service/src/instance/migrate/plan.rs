@@ -38,8 +38,10 @@ pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
     let live = call.ports.telemetry.live().await;
     let downtime = live.get(&instance.id).map(|live| live.downtime).unwrap_or_default();
     let proposal = Proposal::of(&call, &instance, &body, downtime)?;
-    let (project, spec) = (&proposal.plan.project, &proposal.plan.spec);
-    let (volumes, pool) = (call.view.volumes_to_move(&instance, (project, spec)), call.view.root_pool(project, spec));
+    let project = &proposal.plan.project;
+    let spec = &proposal.plan.spec;
+    let volumes = call.view.volumes_to_move(&instance, project, spec);
+    let pool = call.view.root_pool(project, spec);
     let plan = tried(&call, &instance, proposal, &live)?;
     let moved = Moved { instance: &instance, pool, volumes };
     outcome::shown(sized(&call, moved, plan, Instant::now() + MEASURING).await)
@@ -81,9 +83,11 @@ pub(super) fn follow(
 
 /// Gives plans the bytes that their moves would send. A volume with several users counts once.
 pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
-    let (mut counted, mut pending, deadline) = (BTreeSet::new(), Vec::new(), Instant::now() + MEASURING);
+    let mut counted = BTreeSet::new();
+    let mut pending = Vec::new();
+    let deadline = Instant::now() + MEASURING;
     for (instance, plan) in plans {
-        let mut volumes = call.view.volumes_to_move(instance, (&instance.project, &instance.spec));
+        let mut volumes = call.view.volumes_to_move(instance, &instance.project, &instance.spec);
         volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
         let pool = call.view.pool_of(instance.id.into());
         pending.push(sized(call, Moved { instance, pool, volumes }, plan, deadline));

@@ -71,7 +71,8 @@ impl ReceiveRequest {
             config: body.config,
             ..wire::Volume::default()
         };
-        let (alone, exclude_older) = (body.source.volume_only, body.source.refresh_exclude_older);
+        let alone = body.source.volume_only;
+        let exclude_older = body.source.refresh_exclude_older;
         Ok(ReceiveRequest { old, content, pool: pool.clone(), volume, alone, exclude_older })
     }
 

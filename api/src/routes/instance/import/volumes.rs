@@ -20,5 +20,5 @@ pub(super) async fn member(
     }
     let Some(index) = peek::index(call).await? else { return Ok(None) };
     let has_volumes = has_files || !(without_volumes || index.enclosed.is_empty());
-    Ok(with_volumes(&call.view, project, (&index, has_volumes), call.me()))
+    Ok(with_volumes(&call.view, project, &index, has_volumes, call.me()))
 }

@@ -64,7 +64,8 @@ async fn get(mut call: HttpCall, place: Place) -> Reply {
 
 async fn post(mut call: HttpCall, place: Place) -> Reply {
     let volume = find::with_files(&mut call, &place).await?;
-    let (tree, body) = (Tree::Volume(volume.id), call.request.take()?.into_body());
+    let tree = Tree::Volume(volume.id);
+    let body = call.request.take()?.into_body();
     let answer =
         files::post(&call.tasks.spawner, call.ports.files.clone(), tree, path(&call)?, &call.headers, body).await?;
     happened(&call, "storage-volume-file-pushed", &volume);

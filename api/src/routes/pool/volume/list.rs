@@ -89,7 +89,8 @@ pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
             return reply::sync_etag(of_instance(&call, &instance), &notes::tag(&instance));
         }
         Kind::Image => {
-            let (pool, scope) = (call.pool(&place.name)?, Scope::of(&call)?);
+            let pool = call.pool(&place.name)?;
+            let scope = Scope::of(&call)?;
             let found = of_images(&call, &pool, &scope).await.into_iter().find(|image| image.name == place.volume);
             found.ok_or_else(|| Error::NotFound("Storage volume".into()))?
         }

@@ -39,7 +39,8 @@ async fn a_change_is_not_taken_back_for_an_earlier_one() {
         shown["config"][key] = json!(value);
         client.put(ABSENT, shown).await
     };
-    let (broken, sound) = (put("limits.cpu", "7").await, put("limits.memory", "1GiB").await);
+    let broken = put("limits.cpu", "7").await;
+    let sound = put("limits.memory", "1GiB").await;
     let generation = || world.state().instances.values().next().unwrap().generation;
     let both = generation();
     let owner = async {

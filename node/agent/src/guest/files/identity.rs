@@ -55,7 +55,8 @@ impl Drop for Mask {
         setfsuid(self.me.0);
         setfsgid(self.me.1);
         let back = set_capabilities(None, self.powers);
-        let (uid, gid) = (setfsuid(self.me.0), setfsgid(self.me.1));
+        let uid = setfsuid(self.me.0);
+        let gid = setfsgid(self.me.1);
         // Restoring the thread's own ids and permitted capabilities cannot fail. A thread with a wrong identity must
         // not continue.
         assert!(back.is_ok() && (uid, gid) == self.me, "cannot restore the identity of a thread: {back:?}");

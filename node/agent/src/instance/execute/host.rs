@@ -39,7 +39,7 @@ pub(super) async fn perform(
     match step {
         HostStep::Volume(VolumeStep::Create) => ensure_volume(ctx, view, instance, wanted).await,
         HostStep::Prepare => prepare(agent, view, instance, wanted).await,
-        HostStep::Start => start(agent, (view, instance), wanted, actual.guest.as_ref()).await,
+        HostStep::Start => start(agent, view, instance, wanted, actual.guest.as_ref()).await,
         HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
             // Whoever resumed the VM after a snapshot would discard the saved memory.
             let _lock = agent.migration.paused.lock(instance.id).await;
@@ -148,7 +148,8 @@ async fn take_snapshot(
     instance: &Instance,
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
-    let (ctx, migration) = (&agent.ctx, agent.for_migration());
+    let ctx = &agent.ctx;
+    let migration = agent.for_migration();
     volume::check_reserve(ctx, Volume::root(view, instance), snapshot).await?;
     let mut group: Vec<_> = view.group_volumes(instance.id, snapshot).iter().map(GroupVolume::key).collect();
     for (id, snapshot) in &group {
@@ -172,7 +173,7 @@ async fn take_snapshot(
     match instance.spec.kind {
         Kind::Container => take.await,
         Kind::VirtualMachine => match memory::of_snapshot(view, instance, snapshot) {
-            Some(name) => memory::while_saved(agent, (view, instance), name, take).await,
+            Some(name) => memory::while_saved(agent, view, instance, name, take).await,
             None => {
                 snapshot::quiesced(ctx, view, instance, snapshot, while_paused(&migration, &[instance], take)).await
             }
@@ -275,11 +276,13 @@ async fn connect(ctx: &Context, view: &StateView, instance: &Instance) -> Result
 /// again. `found` is what there was of it when this was planned.
 async fn start(
     agent: &Arc<Agent>,
-    (view, instance): (&StateView, &Instance),
+    view: &StateView,
+    instance: &Instance,
     wanted: &Desired,
     found: Option<&GuestStatus>,
 ) -> Result<(), StepError> {
-    let (ctx, begun) = (&agent.ctx, Instant::now());
+    let ctx = &agent.ctx;
+    let begun = Instant::now();
     driver(ctx, instance)?;
     requirements::check(view, instance)?;
     ctx.pools.repair(view, instance).await?;
@@ -327,7 +330,7 @@ async fn start(
         return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
     }
     let has_memory = match &spec.guest {
-        Guest::Vm(vm) => memory::choose(&ctx.drivers, (instance, wanted), found, &vm.state).await?,
+        Guest::Vm(vm) => memory::choose(&ctx.drivers, instance, wanted, found, &vm.state).await?,
         Guest::Container(_) => false,
     };
     ctx.drivers.start(&spec).await?;
@@ -415,7 +418,7 @@ async fn ensure_volume(
     let store = ctx.pools.get(&root.pool)?;
     let origin = match &instance.spec.origin {
         Origin::Empty => basalt_storage::Origin::Empty,
-        Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, (&root.pool, &store), fingerprint).await?,
+        Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, &root.pool, &store, fingerprint).await?,
         Origin::Copy(copy) => {
             let _held = ctx.pools.lock(wanted.id).write().await;
             let to = new_volume(view, instance, wanted, &root);

@@ -17,7 +17,9 @@ fn instance(name: &str, config: &[(&str, &str)]) -> Instance {
 }
 
 fn running(mut instance: Instance) -> Instance {
-    let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
+    let epoch = Epoch(1);
+    let generation = Generation(1);
+    let at = Timestamp(1);
     let phase = Phase::Running;
     instance.report = Some(Report { epoch, generation, phase, made: true, request: 9, reason: None, at });
     instance
@@ -43,7 +45,8 @@ fn range(base: u32, size: u32) -> IdMap {
 fn ranges_of_different_sizes_do_not_overlap() {
     let old = instance("old", &[("volatile.idmap.base", "1000000")]);
     let new = instance("new", &[]);
-    let (view, maps) = (view(&[&old, &new]), IdMaps::default());
+    let view = view(&[&old, &new]);
+    let maps = IdMaps::default();
     let choose = |instance, options: &IdMapOptions| maps.choose(&view, ME, instance, options).unwrap();
     assert_eq!(choose(&new, &options(&[])), range(1_065_536, WIDE));
     assert_eq!(choose(&new, &options(&[("security.idmap.size", "65536")])), range(1_065_536, SMALL));
@@ -59,7 +62,8 @@ fn ranges_of_different_sizes_do_not_overlap() {
 fn a_container_keeps_its_numbers_rather_than_getting_more_of_others() {
     let with_base = |(name, base)| instance(name, &[("volatile.idmap.base", base)]);
     let [crowded, last] = [("crowded", "1000000"), ("last", "1065536")].map(with_base);
-    let (view, maps) = (view(&[&crowded, &last]), IdMaps::default());
+    let view = view(&[&crowded, &last]);
+    let maps = IdMaps::default();
     for (instance, expected) in [(&crowded, range(1_000_000, SMALL)), (&last, range(1_065_536, WIDE))] {
         assert_eq!(maps.choose(&view, ME, instance, &options(&[])).unwrap(), expected);
     }
@@ -70,7 +74,8 @@ fn a_container_keeps_its_numbers_rather_than_getting_more_of_others() {
 #[test]
 fn numbers_of_running_containers_are_refused() {
     let held = [("volatile.idmap.base", "2000000"), ("volatile.idmap.size", "1000000")];
-    let (idle, new) = (instance("idle", &held), instance("new", &[]));
+    let idle = instance("idle", &held);
+    let new = instance("new", &[]);
     let busy = running(idle.clone());
     let far = Instance { project: ProjectName::new("far").unwrap(), ..busy.clone() };
     for (other, owner) in [(&busy, "instance idle"), (&far, "an instance of another project")] {
@@ -107,7 +112,8 @@ fn files_that_change_owners_need_a_range_above_all_ids() {
 #[test]
 fn containers_share_numbers_on_request() {
     let held = [("volatile.idmap.base", "2146000000"), ("volatile.idmap.size", "1000000")];
-    let (other, new) = (running(instance("other", &held)), instance("new", &[]));
+    let other = running(instance("other", &held));
+    let new = instance("new", &[]);
     let view = view(&[&other, &new]);
     let choose = |instance, config: &[(&str, &str)]| {
         IdMaps::default().choose(&view, ME, instance, &options(config)).map_err(|refused| refused.to_string())

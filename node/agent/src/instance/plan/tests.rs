@@ -285,7 +285,8 @@ fn deletion_removes_everything_then_forgets() {
 fn an_ephemeral_instance_vanishes_when_it_stops() {
     let ephemeral = |desired| Desired { ephemeral: true, ..desired };
     let deletes = |desired: &Desired, actual: &Actual| plan(desired, actual).contains(&DELETE_EPHEMERAL);
-    let (running, stopped) = (host(Some(guest(State::Running, 1))), host(Some(guest(State::Stopped, 1))));
+    let running = host(Some(guest(State::Running, 1)));
+    let stopped = host(Some(guest(State::Stopped, 1)));
     // The guest ended by itself, is asked to stop, or was stopped for that request before a crash.
     assert!(deletes(&ephemeral(reported(wanted(Intent::Running, 1, 1), Phase::Running, 1)), &stopped));
     let asked = ephemeral(reported(wanted(Intent::Stopped, 2, 1), Phase::Running, 1));
@@ -296,7 +297,8 @@ fn an_ephemeral_instance_vanishes_when_it_stops() {
 
 #[test]
 fn an_ephemeral_instance_that_is_stopped_stays() {
-    let (actual, none) = (host(Some(guest(State::Stopped, 1))), host(None));
+    let actual = host(Some(guest(State::Stopped, 1)));
+    let none = host(None);
     let stopped = |request| reported(wanted(Intent::Stopped, request, 1), Phase::Stopped, 2);
     let made_ephemeral = [
         // Created and never started.

@@ -48,12 +48,14 @@ pub(super) async fn choose(
     drawn: &mut Drawn<'_>,
     running: Option<&GuestStatus>,
 ) -> Result<Chosen, StepError> {
-    let (ctx, instance) = (&agent.ctx, drawn.instance);
+    let ctx = &agent.ctx;
+    let instance = drawn.instance;
     let pool = layout::root(view, instance)?.pool;
     let root = ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await?.ok_or("its root volume is missing")?;
     let root = root.root().ok_or("its root volume contains no file system")?;
     let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
-    let (runs, has_privilege) = (running.is_some(), running.and_then(is_privileged));
+    let runs = running.is_some();
+    let has_privilege = running.and_then(is_privileged);
     if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
         may_change_owners(config)?;
     }
@@ -144,7 +146,9 @@ fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) ->
 }
 
 fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {
-    let (raw, allow, deny) = (keys::RAW_SECCOMP, keys::SECURITY_SYSCALLS_ALLOW, keys::SECURITY_SYSCALLS_DENY);
+    let raw = keys::RAW_SECCOMP;
+    let allow = keys::SECURITY_SYSCALLS_ALLOW;
+    let deny = keys::SECURITY_SYSCALLS_DENY;
     let set: Vec<&str> =
         [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
     if let [one, other, ..] = set[..] {

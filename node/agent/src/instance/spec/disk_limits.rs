@@ -106,7 +106,8 @@ mod tests {
 
     /// An instance with a limited root disk and a limited directory, in a pool of this kind.
     fn state(kind: PoolKind, source: &str) -> (ClusterState, Instance) {
-        let (mut state, mut instance) = (ClusterState::default(), testing::instance("c1"));
+        let mut state = ClusterState::default();
+        let mut instance = testing::instance("c1");
         let pool = Pool { kind, ..testing::pool("p") };
         state.pools.insert(pool.name.clone(), pool);
         let root = limited(&[("path", "/"), ("pool", "p")]);

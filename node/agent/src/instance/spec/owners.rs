@@ -26,7 +26,7 @@ pub(super) async fn own(
     let mut missing = MissingDevices::new();
     for Files { device, volume, root } in all {
         let ids = ids.filter(|_| !root.idmap_mounts);
-        if let Err(error) = give(ctx, view, instance, ids, (volume, &root)).await {
+        if let Err(error) = give(ctx, view, instance, ids, volume, &root).await {
             missing.push((device.clone(), error.of_device(&device)));
         }
     }
@@ -38,7 +38,8 @@ async fn give(
     view: &StateView,
     instance: &Instance,
     ids: Option<IdMap>,
-    (volume, root): (VolumeId, &Root),
+    volume: VolumeId,
+    root: &Root,
 ) -> Result<(), StepError> {
     if current(root).await? == Some(ids) {
         return Ok(());
@@ -98,7 +99,9 @@ mod tests {
     use super::*;
 
     fn user(name: &str, config: &[(&str, &str)], runs: bool) -> Instance {
-        let (phase, made, epoch) = (if runs { Phase::Running } else { Phase::Stopped }, true, Epoch(1));
+        let phase = if runs { Phase::Running } else { Phase::Stopped };
+        let made = true;
+        let epoch = Epoch(1);
         let mut instance = testing::instance(name);
         let disk = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
         instance.spec.devices = [("data".to_owned(), map(&disk))].into();
@@ -114,8 +117,9 @@ mod tests {
     fn files_stay_with_a_guest_that_runs() {
         let ids = [("volatile.idmap.base", "2000000"), ("volatile.idmap.size", "65536")];
         let range = Some(IdMap { base: 2_000_000, size: 65_536 });
-        let (mut state, volume, new) =
-            (ClusterState::default(), testing::volume("default", "data"), user("new", &[], true));
+        let mut state = ClusterState::default();
+        let volume = testing::volume("default", "data");
+        let new = user("new", &[], true);
         let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, volume.id);
         let id = volume.id;

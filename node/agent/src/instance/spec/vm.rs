@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn an_image_that_needs_a_cd_with_the_agent_gets_one() {
-        let (state, mut instance) = (ClusterState::default(), testing::instance("v1"));
+        let state = ClusterState::default();
+        let mut instance = testing::instance("v1");
         let needs = map(&[("image.requirements.cdrom_agent", "true")]);
         assert_eq!(agent_cd(&state, &instance, &map(&[])), None);
         assert_eq!(agent_cd(&state, &instance, &needs).as_deref(), Some("agent"));

@@ -165,7 +165,8 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
             let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
             let Some(mac) = instance.spec.mac(&name, nic.mac).filter(|_| here) else { continue };
-            let (hostname, subdomain) = (names.take(instance), names::subdomain(instance));
+            let hostname = names.take(instance);
+            let subdomain = names::subdomain(instance);
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
             // Filters and other members know only the address that follows from the MAC address.
             if bridge::IPV6_DHCP_STATEFUL.of(&network.config)

@@ -52,7 +52,8 @@ impl Overlay {
     /// wake instances, which then find nothing to do.
     pub(crate) async fn watch(&self, wakes: mpsc::Sender<InstanceId>, shutdown: Shutdown) {
         let mut watch = self.switch.watch();
-        let (mut before, mut lost) = (Seen::default(), BTreeSet::new());
+        let mut before = Seen::default();
+        let mut lost = BTreeSet::new();
         loop {
             if let Some(tables) = watch.snapshot() {
                 let now = Seen::read(&tables);

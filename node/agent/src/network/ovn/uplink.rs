@@ -53,7 +53,8 @@ impl Overlay {
             Some(_) | None => Datapath::System,
         };
         let mut failed = Vec::new();
-        let (links, bridges) = (self.links().await?, self.bridges().await?);
+        let links = self.links().await?;
+        let bridges = self.bridges().await?;
         for (name, network) in &wanted {
             let made = match uplink(network, &links, &bridges) {
                 Ok(uplink) => self.lead_out(name, &uplink, by).await,
@@ -103,7 +104,8 @@ impl Overlay {
                 bridge
             }
             Uplink::Bridge(there) => {
-                let (a, b) = (interface(&own("bsa", network))?, interface(&own("bsb", network))?);
+                let a = interface(&own("bsa", network))?;
+                let b = interface(&own("bsb", network))?;
                 self.host.ensure_pair(&a, &b).await.map_err(|e| chain(&e))?;
                 if by == Datapath::Netdev {
                     self.without_offload(&a).await?;

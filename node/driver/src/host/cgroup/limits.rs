@@ -148,7 +148,8 @@ pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoCont
         add(&CPU_QUOTA, quota.to_string(), format!("{quota} {period}"))?;
     }
     if limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some() {
-        let (percent, priority_penalty) = (limits.cpu_share_percent.unwrap_or(100), priority_penalty(limits));
+        let percent = limits.cpu_share_percent.unwrap_or(100);
+        let priority_penalty = priority_penalty(limits);
         add(&CPU_SHARES, shares(percent, priority_penalty), weight(percent, priority_penalty))?;
     }
     if let Some(bytes) = limits.memory {
@@ -259,7 +260,9 @@ mod tests {
 
     #[test]
     fn memory_in_use_cannot_be_taken_away() {
-        let (controller, version, file) = (MEMORY.controller, Version::V1, MEMORY.v1);
+        let controller = MEMORY.controller;
+        let version = Version::V1;
+        let file = MEMORY.v1;
         let setting = Setting { controller, version, file, value: "1048576".into() };
         let busy = setting.refusal(&io::ErrorKind::ResourceBusy.into());
         assert_eq!(busy, "limits.memory: the instance uses more than that at the moment");

@@ -23,7 +23,8 @@ pub(super) fn content(disks: &BTreeMap<(u32, u32), DiskLimits>) -> String {
 /// Returns the key behind these limits, or behind the first of them.
 pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
     let first = disks.values().next().copied().unwrap_or_default();
-    let (read, written) = ((first.read_bytes, first.reads), (first.written_bytes, first.writes));
+    let read = (first.read_bytes, first.reads);
+    let written = (first.written_bytes, first.writes);
     match () {
         () if read == written => LIMITS_MAX.name(),
         () if read != (None, None) => LIMITS_READ.name(),
@@ -61,7 +62,8 @@ mod tests {
 
     #[test]
     fn the_key_is_the_one_that_was_set() {
-        let (fast, none) = (Some(30_000_000), DiskLimits::default());
+        let fast = Some(30_000_000);
+        let none = DiskLimits::default();
         for (limits, expected) in [
             (DiskLimits { read_bytes: fast, written_bytes: fast, ..none }, "limits.max"),
             (DiskLimits { read_bytes: fast, ..none }, "limits.read"),
@@ -74,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_limit_that_is_gone_is_lifted() {
-        let (old, new) = ("8:0 rbps=5\n8:16 rbps=5", "8:16 rbps=7");
+        let old = "8:0 rbps=5\n8:16 rbps=5";
+        let new = "8:16 rbps=7";
         assert_eq!(changes(old, new), ["8:0 rbps=max wbps=max riops=max wiops=max", "8:16 rbps=7"]);
         assert_eq!(changes(new, ""), ["8:16 rbps=max wbps=max riops=max wiops=max"]);
     }

@@ -76,7 +76,8 @@ fn proxy(port: &str) -> String {
 
 fn follower<'a>(guest: &'a Fake, held: &[String], wanted: &[String]) -> Follower<'a> {
     let [held, wanted] = [held, wanted].map(|config| Parts::of(&config.concat()).devices);
-    let (failures, spoiled) = (Failures::new(), Vec::new());
+    let failures = Failures::new();
+    let spoiled = Vec::new();
     Follower { guest, has: held.clone(), held, wanted, failures, spoiled }
 }
 
@@ -123,7 +124,8 @@ async fn only_a_bridge_has_ports() {
 #[tokio::test]
 async fn what_a_device_replaces_comes_back_once() {
     let fake = Fake::refusing(&["+/etc /data"]);
-    let (held, wanted) = ([disk("data", "/usr", "data")], [disk("data", "/etc", "data")]);
+    let held = [disk("data", "/usr", "data")];
+    let wanted = [disk("data", "/etc", "data")];
     let mut first = follower(&fake, &held, &wanted);
     let devices = first.follow().await;
     assert_eq!(fake.log(), ["-/usr /data", "+/etc /data", "+/usr /data"]);
@@ -143,7 +145,8 @@ async fn what_a_device_replaces_comes_back_once() {
 #[tokio::test]
 async fn a_proxy_that_cannot_listen_in_the_guest_is_tried_once() {
     let fake = Fake::refusing(&["+tcp:127.0.0.1:81"]);
-    let (held, wanted) = ([proxy("80")], [proxy("81")]);
+    let held = [proxy("80")];
+    let wanted = [proxy("81")];
     let mut first = follower(&fake, &held, &wanted);
     assert_eq!(first.follow().await, first.held);
     assert_eq!(fake.log(), ["-tcp:127.0.0.1:80", "+tcp:127.0.0.1:81", "+tcp:127.0.0.1:80"]);

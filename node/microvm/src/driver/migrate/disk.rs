@@ -47,13 +47,13 @@ impl Sender {
         let (rounds, mut asked) = mpsc::channel::<oneshot::Sender<_>>(1);
         let (rate, mut rates) = watch::channel(None);
         let send = async move {
-            let (file, mut outcome) = (Arc::new(file), Ok(()));
+            let file = Arc::new(file);
+            let mut outcome = Ok(());
             while let Some(caller) = asked.recv().await {
                 // After a failure, changes are missing for good.
                 if outcome.is_ok() {
-                    outcome = round((&monitor, &name), &file, &mut *line, &mut rates)
-                        .await
-                        .map_err(|error| error.to_string());
+                    outcome =
+                        round(&monitor, &name, &file, &mut *line, &mut rates).await.map_err(|error| error.to_string());
                 }
                 let _ = caller.send(outcome.clone());
             }
@@ -71,7 +71,8 @@ impl Sender {
 }
 
 async fn round(
-    (monitor, name): (&Monitor, &str),
+    monitor: &Monitor,
+    name: &str,
     file: &Arc<File>,
     line: &mut dyn ByteStream,
     rate: &mut watch::Receiver<Option<u64>>,
@@ -106,7 +107,8 @@ fn header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
 
 /// Sends the beginning of the `rest`, and removes it from that range. Returns how many bytes it has sent.
 async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, line: &mut dyn ByteStream) -> io::Result<usize> {
-    let (file, range) = (Arc::clone(file), rest.clone());
+    let file = Arc::clone(file);
+    let range = rest.clone();
     let (frames, end) = blocking(move || read_frames(&file, range)).await?;
     rest.start = end;
     line.write_all(&frames).await.map(|()| frames.len())
@@ -117,7 +119,8 @@ fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io:
     let mut bytes = vec![0; FRAME.min((end - offset) as usize)];
     file.read_exact_at(&mut bytes, offset)?;
     let zeros: Vec<bool> = bytes.chunks(GRAIN).map(|grain| grain == &ZEROS[..grain.len()]).collect();
-    let (mut frames, mut unsent) = (Vec::new(), &bytes[..]);
+    let mut frames = Vec::new();
+    let mut unsent = &bytes[..];
     for run in zeros.chunk_by(bool::eq) {
         let (data, after) = unsent.split_at(unsent.len().min(run.len() * GRAIN));
         frames.extend(header(offset, data.len(), run[0]));
@@ -157,7 +160,9 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
     let file = Arc::new(file);
     // If it ends too soon, so does that for the memory.
     while let Ok(offset) = line.read_u64().await {
-        let (length, is_zero, file) = (line.read_u32().await?, line.read_u8().await? != 0, Arc::clone(&file));
+        let length = line.read_u32().await?;
+        let is_zero = line.read_u8().await? != 0;
+        let file = Arc::clone(&file);
         if length == 0 {
             blocking(move || file.sync_data()).await?;
             line.write_u8(1).await?;
@@ -196,7 +201,8 @@ mod tests {
             file.write_all_at(content, 0).unwrap();
             file
         });
-        let (source, (mut line, theirs)) = (Arc::new(source), tokio::io::duplex(64));
+        let source = Arc::new(source);
+        let (mut line, theirs) = tokio::io::duplex(64);
         let sent = async {
             assert_eq!(send_next(&source, &mut (0..4), &mut line).await.unwrap(), 13 + 4);
             assert_eq!(send_next(&source, &mut (4..8), &mut line).await.unwrap(), 13, "zeros are not sent");
@@ -222,9 +228,11 @@ mod tests {
         for at in [0, 2 << 30, SIZE - 4 * FRAME as u64] {
             target.write_all_at(&vec![1; 4 * FRAME], at).unwrap();
         }
-        let (source, (mut line, theirs)) = (Arc::new(source), tokio::io::duplex(FRAME));
+        let source = Arc::new(source);
+        let (mut line, theirs) = tokio::io::duplex(FRAME);
         let sent = async {
-            let (mut rest, mut reads) = (0..SIZE, 0);
+            let mut rest = 0..SIZE;
+            let mut reads = 0;
             while !rest.is_empty() {
                 send_next(&source, &mut rest, &mut line).await.unwrap();
                 reads += 1;

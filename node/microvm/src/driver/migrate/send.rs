@@ -93,7 +93,8 @@ impl Outgoing {
     ) -> Result<Duration, Error> {
         let mut progress = Progress::default();
         loop {
-            let (begun, request) = (Instant::now(), Request::SendMemory { all: progress.rounds == 0 });
+            let begun = Instant::now();
+            let request = Request::SendMemory { all: progress.rounds == 0 };
             let round = self.monitor.ask_with(SEND, request, Some(self.memory.0.as_fd())).await?;
             if let Some(rest) = progress.add(round, begun.elapsed(), self.allowed.unwrap_or(PAUSE)) {
                 return Ok(rest);
@@ -163,7 +164,8 @@ mod tests {
     /// number of rounds, the milliseconds of the rest, and the last stall.
     fn rounds(share: f64, pause: Duration) -> (u32, u128, Option<u16>) {
         const ALL: u64 = 1_000_000_000;
-        let (mut progress, mut sent) = (Progress::default(), ALL);
+        let mut progress = Progress::default();
+        let mut sent = ALL;
         loop {
             let speed = RUN.div_duration_f64(RUN + Duration::from_millis(progress.stall().unwrap_or(0).into()));
             let left = ALL.min((sent as f64 * share * speed) as u64);

@@ -47,7 +47,8 @@ pub(super) fn record(state: &State, all: &[Assignment]) -> Result<bool, Error> {
 
 /// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
 pub(super) async fn enforce(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
-    let (lost, part) = (lost(&read(state)?), state.part(PART));
+    let lost = lost(&read(state)?);
+    let part = state.part(PART);
     part.create()?;
     let table = table(&part, &spec.name);
     // A saved ruleset can restore a table that we have removed, and block an address for its owner.
@@ -101,9 +102,11 @@ fn lost(rows: &[Row]) -> BTreeSet<(HwAddr, IpAddr)> {
 
 /// Other packets from the address pass: the guest renews its lease from it, and may be the router of the new owner.
 fn chains(lost: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
-    let (mut sent, mut received) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut received = Vec::new();
     for (mac, ip) in lost {
-        let (from, to) = (format!("ether saddr {mac}"), format!("ether daddr {mac}"));
+        let from = format!("ether saddr {mac}");
+        let to = format!("ether daddr {mac}");
         match ip {
             IpAddr::V4(ip) => {
                 sent.push(format!("{from} arp saddr ip {ip} drop"));

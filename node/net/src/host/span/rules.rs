@@ -51,7 +51,8 @@ fn member(side: &str, ends: &Ends) -> String {
 }
 
 pub(super) fn packets(ends: &Ends) -> Vec<String> {
-    let (from, to) = (member("saddr", ends), member("daddr", ends));
+    let from = member("saddr", ends);
+    let to = member("daddr", ends);
     let tunnel = [
         format!("{from} {to} fib saddr . iif oif exists accept"),
         format!("{to} drop"),
@@ -65,7 +66,8 @@ pub(super) fn packets(ends: &Ends) -> Vec<String> {
 
 fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &Ends) -> Vec<String> {
     let Some(span) = &spec.span else { return Vec::new() };
-    let (from, to) = (format!("iifname \"{tunnel}\""), format!("oifname \"{tunnel}\""));
+    let from = format!("iifname \"{tunnel}\"");
+    let to = format!("oifname \"{tunnel}\"");
     let forged = format!("udp dport {PORT} iifname \"{}*\" {} drop", span.guest_prefix, member("daddr", ends));
     let mut local = vec![
         format!("{to} udp dport {{ 67, 68, 546, 547 }} drop"),
@@ -77,7 +79,8 @@ fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &Ends) -> Vec<String> {
     let mut isolation = Vec::new();
     let (here, all) = &span.isolated;
     if !here.is_empty() && !all.is_empty() {
-        let (ports, macs) = (set(here.iter().map(|port| format!("\"{port}\""))), set(all));
+        let ports = set(here.iter().map(|port| format!("\"{port}\"")));
+        let macs = set(all);
         isolation.push(format!("{from} oifname {ports} ether saddr {macs} drop"));
         isolation.push(format!("{to} iifname {ports} ether daddr {macs} drop"));
     }

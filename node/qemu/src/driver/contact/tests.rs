@@ -41,7 +41,8 @@ async fn engine(listener: UnixListener, counts: &Cell<Counts>, has_written: fn(C
         stream.write_all(b"{\"QMP\": {}}\r\n").await.unwrap();
         let mut line = String::new();
         while stream.read_line(&mut line).await.is_ok_and(|read| read > 0) {
-            let (message, now): (Value, _) = (serde_json::from_str(&line).unwrap(), counts.get());
+            let message: Value = serde_json::from_str(&line).unwrap();
+            let now = counts.get();
             let answer = match message["execute"].as_str() {
                 Some("query-status") => json!({ "status": "running" }),
                 Some("ringbuf-read") if message["arguments"]["device"] == "lxd" => {
@@ -117,8 +118,10 @@ async fn found(
 
 #[test]
 fn a_guest_is_reserved_for_the_latest_task() {
-    let (sought, id) = (Sought::default(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-    let (first, second) = (sought.add(id), sought.add(id));
+    let sought = Sought::default();
+    let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
+    let first = sought.add(id);
+    let second = sought.add(id);
     drop(first);
     assert!(sought.contains(id));
     drop(second);

@@ -68,7 +68,8 @@ pub(in crate::driver) struct Resizing {
 impl QemuDriver {
     /// Asks a running guest to have as much memory as its limit says, as far as it can.
     pub(in crate::driver) async fn limit_memory(&self, guest: &GuestSpec) -> Result<Resizing, Error> {
-        let (id, wanted) = (guest.id, hardware::memory(guest));
+        let id = guest.id;
+        let wanted = hardware::memory(guest);
         let record = self.host.vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let mut shares = Shares::of(wanted, record.memory, headroom);
@@ -78,7 +79,8 @@ impl QemuDriver {
             more_memory(&mut qmp).await
         };
         let device = asked.await.map_err(qmp_error(id, LIMIT))?;
-        let (mut why, mut until) = ("", "at");
+        let mut why = "";
+        let mut until = "at";
         if let Some(device) = device {
             // Otherwise it would keep the new memory for nothing, and Linux even refuses most of it.
             if shares.more > device.size && self.host.run_in_guest(id, USE, &[]).await != Some(0) {
@@ -105,7 +107,8 @@ impl QemuDriver {
     pub(in crate::driver) async fn resized(&self, id: InstanceId, asked: Resizing) -> Result<(), Error> {
         let Resizing { shares, late } = asked;
         let failed = |detail: String| Error::Step { id, doing: LIMIT, detail, source: None };
-        let (mut last, mut since) = (0, Instant::now());
+        let mut last = 0;
+        let mut since = Instant::now();
         loop {
             let looked = async { memory_size(&mut self.qmp(id).await?).await };
             let found = looked.await.map_err(qmp_error(id, LIMIT))?;

@@ -30,7 +30,8 @@ impl QemuDriver {
     /// # Errors
     /// Says why it has another number until its next start.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let (id, wanted) = (guest.id, guest.vm()?.processors);
+        let id = guest.id;
+        let wanted = guest.vm()?.processors;
         let record = self.host.vm_record(id)?;
         let unit = if wanted == 1 { "CPU" } else { "CPUs" };
         let waits = |why: &str, until: &str| {

@@ -43,7 +43,8 @@ impl Holder {
 
     /// Also returns the input of the process.
     fn new(listener: UnixListener) -> io::Result<(Self, UnixStream)> {
-        let ((released, lifeline), (reply, theirs)) = (io::pipe()?, UnixStream::pair()?);
+        let (released, lifeline) = io::pipe()?;
+        let (reply, theirs) = UnixStream::pair()?;
         let (sender, input) = UnixStream::pair()?;
         hand_over::send(sender, &[listener.into(), released.into(), theirs.into()])?;
         Ok((Holder { _lifeline: lifeline, reply }, input))

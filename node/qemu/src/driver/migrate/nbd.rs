@@ -24,7 +24,8 @@ const HAS_PAYLOAD: u8 = 1 << 5;
 
 /// Copies bytes in both directions until both ends are closed.
 pub(super) async fn relay(client: Box<dyn ByteStream>, mut server: UnixStream) -> io::Result<()> {
-    let ((from_client, mut to_client), (mut from_server, mut to_server)) = (tokio::io::split(client), server.split());
+    let (from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_server, mut to_server) = server.split();
     let requests = async {
         forward(&mut BufReader::with_capacity(BUFFER, from_client), &mut to_server).await?;
         to_server.shutdown().await

@@ -39,7 +39,8 @@ pub(super) fn unfit(there: &Description, here: &Description, host: Option<&HostC
     let digits = there.board.trim_start_matches("pc-q35-").split_once('.');
     let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
     if board.is_none_or(|board| board > here.qemu) {
-        let ((major, minor), board) = (here.qemu, &there.board);
+        let (major, minor) = here.qemu;
+        let board = &there.board;
         return Some(format!("its QEMU {major}.{minor} does not know the machine type {board}: upgrade it"));
     }
     if there.vsock != here.vsock {
@@ -104,7 +105,8 @@ mod tests {
         let described = |flags: &str, features: &[&str]| {
             let processor = processor("AMD", flags, 43);
             let cpu = Some(processor.with(features.iter().map(|name| (*name).to_owned()).collect()));
-            let (board, vm) = ("pc-q35-9.1".into(), VmRecord { cpu, ..VmRecord::default() });
+            let board = "pc-q35-9.1".into();
+            let vm = VmRecord { cpu, ..VmRecord::default() };
             Description { board, qemu: (9, 1), processor: Some(processor), vsock: KERNEL.into(), vm }
         };
         let older = described("sse", &[]);

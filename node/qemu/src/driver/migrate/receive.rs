@@ -125,7 +125,8 @@ impl QemuDriver {
         drop(listener);
         let _disks = spawn("disks of a VM", connect_disks(path, disks));
         loop {
-            let (event, has_ended) = (self.host.migration_events.notified(), memory.is_finished());
+            let event = self.host.migration_events.notified();
+            let has_ended = memory.is_finished();
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
                 Ok(Ok(None)) => {

@@ -19,7 +19,8 @@ impl Description {
         devices: Devices,
         memory: Option<PathBuf>,
     ) -> Result<(GuestSpec, Hardware), Error> {
-        let (there, now) = (&self.vm, guest.vm()?);
+        let there = &self.vm;
+        let now = guest.vm()?;
         // It has come with the disk, unless an earlier release has started the VM.
         let last = Recorded::last(&now.state).map_err(step(guest.id, READ))?.unwrap_or_else(|| Recorded::new(None));
         let vm = Vm {
@@ -66,7 +67,8 @@ mod tests {
         let cpu = Some(CpuModel { features: ["hv-time".to_owned()].into(), ..CpuModel::default() });
         let vm =
             VmRecord { memory: 1 << 30, processors: 2, cpu: cpu.clone(), firmware, vsock_id: 3, ..VmRecord::default() };
-        let (board, vsock) = ("pc-q35-9.1".to_owned(), "kernel".to_owned());
+        let board = "pc-q35-9.1".to_owned();
+        let vsock = "kernel".to_owned();
         let there = Description { board, qemu: (9, 1), processor: None, vsock, vm };
         let devices = Devices::at_start(Vec::new());
         for (memory, vsock_id) in [(None, 3), (Some("/state".into()), 5)] {

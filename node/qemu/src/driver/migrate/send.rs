@@ -79,13 +79,15 @@ impl QemuDriver {
         let (memory, disks) = split(lines);
         let connected = memory.outgoing(&*self.host.runner, self.directory(id).path(), user(id)).await;
         let (memory, forward) = connected.map_err(step(id, "connect its memory"))?;
-        let (mut pumps, mut changes) = (vec![forward], Vec::new());
+        let mut pumps = vec![forward];
+        let mut changes = Vec::new();
         // One after the other: each has the socket until QEMU is connected.
         for (device, line) in disks {
             let connect = "connect its disk";
             let first = drives(devices.as_ref()).find(|drive| drive.name == device);
             let first = first.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
-            let (disk, _layers) = (changes::second(first), self.layer_locks.lock(id).await);
+            let disk = changes::second(first);
+            let _layers = self.layer_locks.lock(id).await;
             let source = match first.layers().map_err(step(id, connect))? {
                 None if first.remote().map_err(step(id, connect))?.is_some() => Source::Node(REMOTE_NODE.to_owned()),
                 None => Source::File(disk.open().map_err(step(id, connect))?),
@@ -101,7 +103,9 @@ impl QemuDriver {
             connected.map_err(qmp_error(id, connect))?;
             changes.push(copied);
         }
-        let (host, chosen, memory) = (Arc::clone(&self.host), pause.map(milliseconds), Mutex::new(Some(memory)));
+        let host = Arc::clone(&self.host);
+        let chosen = pause.map(milliseconds);
+        let memory = Mutex::new(Some(memory));
         Ok(Box::new(Outgoing { host, id, changes, memory, chosen, _pumps: pumps, _allocation: allocation }))
     }
 
@@ -178,7 +182,8 @@ fn early_pause(looks: u64) -> u64 {
 pub(super) async fn begin(
     qmp: &mut Qmp,
     directory: &Path,
-    (moves, pause): (bool, u64),
+    moves: bool,
+    pause: u64,
     memory: Endpoint,
 ) -> Result<(), QmpError> {
     // A device that a program serves cannot be sent.
@@ -221,7 +226,8 @@ impl Outgoing {
 
     /// How far the memory is; `None` once the VM is paused.
     async fn progress(&self) -> Result<Option<Migration>, Error> {
-        let (id, doing) = (self.id, "send its memory");
+        let id = self.id;
+        let doing = "send its memory";
         let asked = async { self.qmp().await?.run(&QueryMigrate {}).await };
         let seen = asked.await.map_err(qmp_error(id, doing))?;
         went_on(seen, "pre-switchover").map_err(|detail| Error::Step { id, doing, detail, source: None })
@@ -231,7 +237,8 @@ impl Outgoing {
 #[async_trait]
 impl Sending for Outgoing {
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
-        let (id, doing) = (self.id, "send the changes of its disk");
+        let id = self.id;
+        let doing = "send the changes of its disk";
         for disk in &self.changes {
             let copied = disk.copy(rate).await.map_err(qmp_error(id, doing))?;
             copied.map_err(|detail| Error::Step { id, doing, detail, source: None })?;
@@ -244,13 +251,14 @@ impl Sending for Outgoing {
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
         let memory = memory.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
         let pause = self.chosen.unwrap_or(SHORT_PAUSE).min(SHORT_PAUSE);
-        let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory).await };
+        let begun = async { begin(&mut self.qmp().await?, directory.path(), true, pause, memory).await };
         begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 
     async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         let most = self.chosen.unwrap_or(LONGEST_PAUSE);
-        let (mut limit, mut time_limit) = (SHORT_PAUSE.min(most), TIMEOUT);
+        let mut limit = SHORT_PAUSE.min(most);
+        let mut time_limit = TIMEOUT;
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
             let event = self.host.migration_events.notified();
@@ -258,7 +266,7 @@ impl Sending for Outgoing {
             let ram = seen.ram.unwrap_or_default();
             report(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
             let looks = ram.dirty_sync_count;
-            let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, (looks, Instant::now()));
+            let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, looks, Instant::now());
             let mut wanted = limit.max(early_pause(looks).min(most));
             if looks > time_limit && is_slow {
                 let expected = seen.expected_downtime.unwrap_or_default();
@@ -284,7 +292,8 @@ impl Sending for Outgoing {
     }
 
     async fn finish(&self) -> Result<(), Error> {
-        let (id, doing) = (self.id, "send the rest of its memory");
+        let id = self.id;
+        let doing = "send the rest of its memory";
         let sent = async {
             let mut qmp = self.qmp().await?;
             for disk in &self.changes {

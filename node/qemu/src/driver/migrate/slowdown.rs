@@ -22,7 +22,7 @@ impl Slowdown {
     }
 
     /// Whether QEMU has taken its last step. Before that, it is too early to allow a longer pause, or to give up.
-    pub(super) fn is_complete(&mut self, percentage: Option<u64>, (looks, now): (u64, Instant)) -> bool {
+    pub(super) fn is_complete(&mut self, percentage: Option<u64>, looks: u64, now: Instant) -> bool {
         if self.percentage != percentage {
             *self = Slowdown { percentage, since: (looks, now) };
         }
@@ -39,9 +39,8 @@ mod tests {
     fn each_step_gets_its_time() {
         let begun = Instant::now();
         let mut slowdown = Slowdown::new(begun);
-        let mut at = |looks, seconds, percentage| {
-            slowdown.is_complete(percentage, (looks, begun + Duration::from_secs(seconds)))
-        };
+        let mut at =
+            |looks, seconds, percentage| slowdown.is_complete(percentage, looks, begun + Duration::from_secs(seconds));
         assert!(!at(3, 9, None), "QEMU has hardly looked");
         assert!(!at(50, 3, None), "nor had it the time");
         // Over a slow link, much time lies between two looks.

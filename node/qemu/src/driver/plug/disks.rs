@@ -63,7 +63,8 @@ impl Slots<'_> {
             let Device::Drive(now) = device else { continue };
             let held = self.devices.plugged.iter_mut().find(|held| held.device.is_same(device));
             let Some(held) = held else { continue };
-            let (id, node_name) = (held.disk(), held.backend());
+            let id = held.disk();
+            let node_name = held.backend();
             let Device::Drive(drive) = &mut held.device else { continue };
             let before = drive.clone();
             let mut failed = |error: QmpError| {

@@ -34,7 +34,8 @@ impl Fake {
     }
 
     fn answer(&mut self, message: &Value) -> String {
-        let (command, arguments) = (message["execute"].as_str().unwrap(), &message["arguments"]);
+        let command = message["execute"].as_str().unwrap();
+        let arguments = &message["arguments"];
         let id = arguments["id"].as_str().or(arguments["node-name"].as_str()).unwrap_or_default().to_owned();
         self.commands.push(command.to_owned());
         let done = json!({ "return": {} });
@@ -106,8 +107,13 @@ impl Bed {
     fn drive(&self, name: &str, file: &str) -> Device {
         let path = self.root.path().join(file);
         std::fs::write(&path, "").unwrap();
-        let (name, medium, limits, io) = (name.into(), Medium::Disk, DiskLimits::default(), DiskIo::default());
-        let (readonly, block, direct) = (false, false, false);
+        let name = name.into();
+        let medium = Medium::Disk;
+        let limits = DiskLimits::default();
+        let io = DiskIo::default();
+        let readonly = false;
+        let block = false;
+        let direct = false;
         Device::Drive(Drive { name, path, readonly, block, direct, size: 1 << 20, medium, limits, io })
     }
 
@@ -134,7 +140,9 @@ impl Bed {
         let listener = UnixListener::bind(&socket).unwrap();
         let client = async {
             let qmp = Qmp::connect(&socket, LIMIT).await.unwrap();
-            let (runner, directory, deadline) = (&self.runner, self.directory(), Instant::now() + LIMIT);
+            let runner = &self.runner;
+            let directory = self.directory();
+            let deadline = Instant::now() + LIMIT;
             let record = VmRecord::default();
             let owner = Owner {
                 id: InstanceId(uuid::Uuid::from_u128(77)),
@@ -217,7 +225,8 @@ async fn a_refused_device_costs_the_guest_nothing() {
         *fake.lock().unwrap() = Fake { refuses: Some(refused), ..Fake::with(&devices).into_inner().unwrap() };
         let error = bed.change(&fake, devices.clone(), &[&wanted, &wanted]).await.unwrap_err();
         assert!(error.contains("no room for it; until its next start"), "{error}");
-        let (listed, fake) = (bed.listed(), fake.lock().unwrap());
+        let listed = bed.listed();
+        let fake = fake.lock().unwrap();
         assert!(devices.plugged.iter().all(|held| listed.contains(held)), "{listed:?}");
         assert_eq!((&fake.devices, listed.len()), (&names_of(&devices.plugged), 3));
         assert_eq!(fake.backends, set(&["incus_data", "incus_root", "nic4"]));

@@ -37,7 +37,7 @@ fn with(cpu_baseline: Baseline) -> Vm {
 /// Boots a VM. Returns its record and its CPU.
 fn boot(host: &HostCpu, before: &Processor, vm: &Vm) -> (Processor, CpuModel) {
     let own = host.record(before.clone(), vm);
-    let cpu = host.at_boot(&own, (vm, GIB), None).unwrap();
+    let cpu = host.at_boot(&own, vm, GIB, None).unwrap();
     (own, cpu)
 }
 
@@ -47,7 +47,8 @@ fn names(cpu: &CpuModel) -> String {
 
 #[test]
 fn a_vm_that_boots_on_a_newer_member_can_move_to_an_older_one() {
-    let (old, new) = (old(), new());
+    let old = old();
+    let new = new();
     let (_, all) = boot(&new, &new.processor, &Vm::default());
     assert_eq!(all.missing(&new.model), None);
     assert!(all.features.contains(PMU) && all.missing(&old.model).is_some());
@@ -58,13 +59,14 @@ fn a_vm_that_boots_on_a_newer_member_can_move_to_an_older_one() {
     let options = ",family=25,model=17,stepping=2,model-id=EPYC,enforce,host-phys-bits-limit=43,aes=on,\
                    hv-relaxed=off,hv-time=off,kvmclock=on,perfctr-core=off,pmu=off";
     assert_eq!(old.options(&own, &cpu), options);
-    assert_eq!(new.at_boot(&own, (&vm, 8192 * GIB), None).unwrap().address_bits, 44, "its memory needs them");
+    assert_eq!(new.at_boot(&own, &vm, 8192 * GIB, None).unwrap().address_bits, 44, "its memory needs them");
     assert_eq!(boot(&new, &own, &Vm::default()).1, all, "once the older member is gone");
 }
 
 #[test]
 fn a_vm_gains_features_only_on_its_own_model() {
-    let (old, new) = (old(), new());
+    let old = old();
+    let new = new();
     let (own, _) = boot(&old, &old.processor, &Vm::default());
     assert_eq!(names(&boot(&new, &own, &Vm::default()).1), "aes kvmclock md-clear");
     let nested = boot(&new, &own, &Vm { nested: true, ..Vm::default() }).1;
@@ -88,7 +90,7 @@ fn a_group_defines_the_features() {
     let boot = |flags: &[(&str, bool)]| {
         let flags = flags.iter().map(|(name, on)| ((*name).to_owned(), *on)).collect();
         let vm = with(Baseline { flags, ..Baseline::default() });
-        host.at_boot(&host.processor, (&vm, GIB), Some(&on("aes md-clear topoext"))).map(|cpu| names(&cpu))
+        host.at_boot(&host.processor, &vm, GIB, Some(&on("aes md-clear topoext"))).map(|cpu| names(&cpu))
     };
     assert_eq!(boot(&[]).unwrap(), "aes kvmclock md-clear");
     assert_eq!(boot(&[("md_clear", true), ("kvmclock", false), ("pmu", true)]).unwrap(), "aes md-clear pmu");
@@ -123,7 +125,7 @@ async fn qemu_creates_exactly_the_chosen_cpu() {
         let flags: Features = [("lahf-lm".to_owned(), true), ("cx16".to_owned(), false)].into();
         let defined = qemu.features("kvm64", &flags).await.unwrap();
         let vm = with(Baseline { flags, ..Baseline::default() });
-        let cpu = host.at_boot(&host.processor, (&vm, GIB), Some(&defined)).unwrap();
+        let cpu = host.at_boot(&host.processor, &vm, GIB, Some(&defined)).unwrap();
         let has = |name: &str| cpu.features.contains(name);
         assert!(has("sse2") && has("lahf-lm") && !has("cx16") && !has("clflushopt"), "{cpu}");
         let option = format!("{model}{}", host.options(&host.processor, &cpu));

@@ -23,7 +23,8 @@ fn a_vm_from_before_revisions_stays_as_it_is() {
     let all = vec![drive("root"), setup(before.places.revision), interface("eth0"), interface("eth1")];
     let devices = Devices::at_next_start(all, &before.places);
     let disk = |name: &str, lun| {
-        let (id, device) = (format!("incus_{name}"), format!("dev-incus_{name}"));
+        let id = format!("incus_{name}");
+        let device = format!("dev-incus_{name}");
         json!({
             "driver": "scsi-hd", "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": lun, "device_id": id, "serial": id,
             "drive": id, "id": device,

@@ -77,7 +77,8 @@ fn disks_keep_their_queues_when_processors_are_added() {
     let io = DiskIo { bus: DiskBus::VirtioBlk, ..DiskIo::default() };
     let Device::Drive(data) = drive("data") else { unreachable!("it is a disk") };
     let started = Devices { queues: Some(1), ..Devices::at_start(vec![Device::Drive(Drive { io, ..data })]) };
-    let (mut guest, vsock) = (guest(), Vsock::Absent);
+    let mut guest = guest();
+    let vsock = Vsock::Absent;
     let Guest::Vm(vm) = &mut guest.guest else { unreachable!("it is a VM") };
     vm.processors = 2;
     let all = arguments(&guest, &setup(&vsock, &started)).unwrap();

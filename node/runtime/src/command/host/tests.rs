@@ -111,7 +111,8 @@ async fn children_start_with_an_empty_signal_mask() {
 #[tokio::test]
 async fn streams_both_ways_and_reports_the_end() {
     let mut stream = HostRunner.stream(Invocation::new("cat")).await.unwrap();
-    let (mut stdin, mut stdout) = (stream.stdin.take().unwrap(), stream.stdout.take().unwrap());
+    let mut stdin = stream.stdin.take().unwrap();
+    let mut stdout = stream.stdout.take().unwrap();
     stdin.write_all(b"hello").await.unwrap();
     drop(stdin);
     let mut text = String::new();

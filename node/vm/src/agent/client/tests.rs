@@ -55,7 +55,8 @@ async fn serve(listener: &UnixListener, keys: &Keys, answer: &Value) -> String {
 
 #[tokio::test]
 async fn calls_use_the_socket_and_both_certificates() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(Transport::Socket(path), &keys).unwrap();
@@ -72,7 +73,8 @@ async fn calls_use_the_socket_and_both_certificates() {
 
 #[tokio::test]
 async fn an_agent_with_other_keys_is_refused() {
-    let (directory, ours) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let ours = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(Transport::Socket(path), &ours).unwrap();
@@ -89,7 +91,8 @@ async fn an_agent_with_other_keys_is_refused() {
 
 #[tokio::test]
 async fn a_missing_agent_is_reported_at_once() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let path = directory.path().join("guest");
     let client = Client::new(Transport::Socket(path.clone()), &keys).unwrap();
     let absent = async || matches!(client.get::<Value>("/1.0", DEADLINE).await, Err(Error::Absent));
@@ -104,7 +107,8 @@ async fn a_missing_agent_is_reported_at_once() {
 
 /// Gives up a call before the guest has accepted it. Returns whether the guest's answer can still be delivered.
 async fn takes_a_late_answer(transport: fn(PathBuf) -> Transport) -> bool {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(transport(path), &keys).unwrap();
@@ -137,7 +141,8 @@ async fn no_connection_to_a_microvm_outlives_its_caller() {
 /// A real agent does this only if its timer expires during the upgrade of the last websocket.
 #[tokio::test]
 async fn a_command_is_repeated_only_if_the_agent_has_not_started_it() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(Transport::Socket(path), &keys).unwrap();

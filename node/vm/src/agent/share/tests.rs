@@ -26,7 +26,8 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, u64> {
 
 #[test]
 fn a_share_is_written_once() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let program = directory.path().join("lxd-agent");
     std::fs::write(&program, "agent").unwrap();
     let at = directory.path().join("config");
@@ -61,7 +62,8 @@ fn a_share_is_written_once() {
 
 #[test]
 fn a_guest_that_reboots_keeps_its_files() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     let program = directory.path().join("lxd-agent");
     std::fs::write(&program, "agent").unwrap();
     let at = directory.path().join("config");
@@ -76,7 +78,8 @@ fn a_guest_that_reboots_keeps_its_files() {
         mark_templates_written(&at, began).unwrap();
         let text = std::fs::read_to_string(at.join("files/metadata.yaml")).unwrap();
         let kept: Value = serde_saphyr::from_str(&text).unwrap();
-        let (name, seed) = (&kept["templates"]["/etc/hostname"], &kept["templates"]["/var/lib/cloud/seed/user-data"]);
+        let name = &kept["templates"]["/etc/hostname"];
+        let seed = &kept["templates"]["/var/lib/cloud/seed/user-data"];
         assert_eq!(name["template"], "hostname.tpl");
         assert_eq!(name["create_only"] == true, began, "an agent that has not begun has not written it");
         assert_eq!(seed["create_only"], true);
@@ -89,7 +92,8 @@ fn a_guest_that_reboots_keeps_its_files() {
 
 #[test]
 fn templates_stay_in_their_directory() {
-    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let directory = tempfile::tempdir().unwrap();
+    let keys = keys();
     for bad in ["../agent.key", "/etc/passwd", "a/b", "..", ""] {
         let rendered = BTreeMap::from([(bad.to_owned(), Vec::new())]);
         let templates = Some(Templates { metadata: b"", rendered: &rendered });

@@ -133,7 +133,8 @@ impl Disk {
     /// Checks that the guest may access a range. Returns its offset.
     pub(super) fn check(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
         // In this order, as it may grow in between. A write would extend the file, and leave zeros where the guest had data.
-        let (reported, found) = (self.size(), self.size_on_host()?);
+        let reported = self.size();
+        let found = self.size_on_host()?;
         // The image of a CD may be being rewritten.
         if found < reported && !self.is_readonly() {
             return Err(io::Error::other(Shrunk(format!(
@@ -223,10 +224,12 @@ impl Disk {
     pub(crate) fn take_changes(&self, from: u64) -> Result<Vec<(u64, u64)>> {
         let mut changes = lock(&self.changes);
         let words = changes.as_mut().with_context(|| format!("the changes of disk {} are not tracked", self.name()))?;
-        let (first, mut ranges) = (from.div_ceil(GRANULE), Vec::<(u64, u64)>::new());
+        let first = from.div_ceil(GRANULE);
+        let mut ranges = Vec::<(u64, u64)>::new();
         for (index, word) in (0u64..).zip(words).skip((first / 64) as usize).filter(|(_, word)| **word != 0) {
             for granule in (index * 64).max(first)..(index + 1) * 64 {
-                let (bit, offset) = (1 << (granule % 64), granule * GRANULE);
+                let bit = 1 << (granule % 64);
+                let offset = granule * GRANULE;
                 if *word & bit == 0 {
                     continue;
                 }

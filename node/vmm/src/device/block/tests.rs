@@ -59,7 +59,9 @@ fn a_block_device_gets_discards() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), vec![7; 1 << 20]).unwrap();
     let device = losetup(&["--find", "--show", file.path().to_str().unwrap()]);
-    let (name, path, limits) = ("data".to_owned(), device.clone().into(), Limits::default());
+    let name = "data".to_owned();
+    let path = device.clone().into();
+    let limits = Limits::default();
     let disk =
         Disk::open(&protocol::Disk { name, serial: String::new(), path, readonly: false, shared: false, limits });
     // This takes effect when the disk is closed.
@@ -69,8 +71,8 @@ fn a_block_device_gets_discards() {
         let counters = std::fs::read_to_string(device.replace("/dev/", "/sys/block/") + "/stat").unwrap();
         counters.split_whitespace().nth(13).unwrap().parse::<u64>().unwrap()
     };
-    let (mut driver, before) =
-        (Driver::new(Box::new(Block::new(Arc::new(disk.unwrap())))).unwrap(), discarded_sectors());
+    let mut driver = Driver::new(Box::new(Block::new(Arc::new(disk.unwrap())))).unwrap();
+    let before = discarded_sectors();
     assert_eq!(driver.ask(0, &request(DISCARD, 0, &request(128, 256, &[])), 1).unwrap(), Some(vec![OK]));
     assert_eq!(discarded_sectors() - before, 256);
     let content = std::fs::read(file.path()).unwrap();
@@ -94,7 +96,9 @@ fn a_disk_that_shrinks_stops_its_guest() {
 fn a_disk_has_one_writer_and_none_if_it_is_read_only() {
     let host = Host::new().unwrap();
     let open = |readonly| {
-        let (name, path, limits) = ("data".to_owned(), host.directory.path().join("disk"), Limits::default());
+        let name = "data".to_owned();
+        let path = host.directory.path().join("disk");
+        let limits = Limits::default();
         Disk::open(&protocol::Disk { name, serial: String::new(), path, readonly, shared: false, limits })
     };
     assert_eq!(format!("{:#}", open(false).err().unwrap()), "disk data: another machine uses it");

@@ -88,7 +88,8 @@ impl Common {
     }
 
     pub(super) fn write(&mut self, offset: u64, data: &[u8], offered: u64) -> Option<Change> {
-        let (value, index) = (number(data), usize::from(self.selected));
+        let value = number(data);
+        let index = usize::from(self.selected);
         match (offset, self.queues.get_mut(index)) {
             (0x00, _) => self.halves[0] = value as u32,
             (0x08, _) => self.halves[1] = value as u32,

@@ -151,7 +151,9 @@ impl Server {
     }
 
     fn walk(&mut self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let ((mut path, mut found), new, count) = (self.file(fields)?, fields.number(4)?, fields.number(2)?);
+        let (mut path, mut found) = self.file(fields)?;
+        let new = fields.number(4)?;
+        let count = fields.number(2)?;
         let mut answer = numbers(&[(count, 2)]);
         for _ in 0..count {
             match fields.text()? {
@@ -168,7 +170,9 @@ impl Server {
     }
 
     fn read(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let ((path, found), offset, most) = (self.file(fields)?, fields.number(8)?, fields.number(4)?);
+        let (path, found) = self.file(fields)?;
+        let offset = fields.number(8)?;
+        let most = fields.number(4)?;
         if !found.is_file() {
             return Err(error(EINVAL));
         }
@@ -178,7 +182,9 @@ impl Server {
     }
 
     fn list(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let ((path, found), skipped, most) = (self.file(fields)?, fields.number(8)?, fields.number(4)?);
+        let (path, found) = self.file(fields)?;
+        let skipped = fields.number(8)?;
+        let most = fields.number(4)?;
         if !found.is_dir() {
             return Err(error(ENOTDIR));
         }

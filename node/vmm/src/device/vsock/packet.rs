@@ -59,7 +59,7 @@ impl Header {
 }
 
 /// The header of a packet for the guest. The host has read `forwarded` bytes of the connection.
-pub(super) fn for_guest(ports: Ports, operation: Operation, (length, flags): (u32, u32), forwarded: u32) -> Vec<u8> {
+pub(super) fn for_guest(ports: Ports, operation: Operation, length: u32, flags: u32, forwarded: u32) -> Vec<u8> {
     let words = [ports.host, ports.guest, length, STREAM as u32 | (operation as u32) << 16, flags, WINDOW, forwarded];
     [HOST, GUEST].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes)).collect()
 }

@@ -6,7 +6,7 @@ use crate::device::virtio::number;
 const AGENT: Ports = Ports { host: FIRST_PORT + 1, guest: 8443 };
 
 /// Sends a packet from a guest whose buffer has this size, and has been read this far.
-fn send(driver: &mut Driver, (ports, operation): (Ports, Operation), (size, read): (u32, u32), payload: &[u8]) {
+fn send(driver: &mut Driver, ports: Ports, operation: Operation, size: u32, read: u32, payload: &[u8]) {
     let words = [ports.guest, ports.host, payload.len() as u32, 1 | (operation as u32) << 16, 0, size, read];
     let header = [GUEST, 2].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes));
     driver.ask(FROM_GUEST, &header.chain(payload.iter().copied()).collect::<Vec<_>>(), 0).unwrap().unwrap();
@@ -26,9 +26,10 @@ fn read(client: &mut UnixStream) -> String {
 
 fn connected() -> (Host, Driver, UnixStream) {
     let host = Host::new().unwrap();
-    let (mut driver, mut client) = (Driver::new(host.vsock().unwrap()).unwrap(), host.client(8443).unwrap());
+    let mut driver = Driver::new(host.vsock().unwrap()).unwrap();
+    let mut client = host.client(8443).unwrap();
     assert_eq!(receive(&mut driver).0, Operation::Request as u64);
-    send(&mut driver, (AGENT, Operation::Response), (4, 0), &[]);
+    send(&mut driver, AGENT, Operation::Response, 4, 0, &[]);
     assert_eq!(read(&mut client), format!("OK {}\n", AGENT.host));
     (host, driver, client)
 }
@@ -36,12 +37,12 @@ fn connected() -> (Host, Driver, UnixStream) {
 #[test]
 fn the_guest_gets_what_it_has_space_for_and_then_the_end() {
     let (_host, mut driver, mut client) = connected();
-    send(&mut driver, (AGENT, Operation::Data), (4, 0), b"hello");
+    send(&mut driver, AGENT, Operation::Data, 4, 0, b"hello");
     assert_eq!(read(&mut client), "hello");
     client.write_all(b"answer").unwrap();
     drop(client);
     assert_eq!(receive(&mut driver).2, b"answ");
-    send(&mut driver, (AGENT, Operation::CreditUpdate), (4, 4), &[]);
+    send(&mut driver, AGENT, Operation::CreditUpdate, 4, 4, &[]);
     assert_eq!(receive(&mut driver).2, b"er");
     assert_eq!(receive(&mut driver), (Operation::Shutdown as u64, RECEIVES_NO_MORE | SENDS_NO_MORE, vec![]));
     assert_eq!(driver.work().unwrap().files.len(), 1, "only the listener is left");
@@ -52,7 +53,7 @@ fn a_guest_that_ignores_its_credit_loses_the_connection() {
     let (_host, mut driver, _client) = connected();
     // The socket takes some, too.
     for _ in 0..4 * WINDOW as usize / MAX_PAYLOAD {
-        send(&mut driver, (AGENT, Operation::Data), (4, 0), &[1; MAX_PAYLOAD]);
+        send(&mut driver, AGENT, Operation::Data, 4, 0, &[1; MAX_PAYLOAD]);
     }
     let mut packets = std::iter::repeat_with(|| receive(&mut driver).0);
     assert_eq!(packets.find(|operation| *operation != Operation::CreditUpdate as u64), Some(Operation::Reset as u64));
@@ -63,7 +64,7 @@ fn the_guest_reaches_only_ports_that_listen_and_cannot_lock_the_host_out() {
     let (host, mut driver, _client) = connected();
     let listener = UnixListener::bind(host.directory.path().join("guest_8445")).unwrap();
     let mut call = |host, guest| {
-        send(&mut driver, (Ports { host, guest }, Operation::Request), (4, 0), &[]);
+        send(&mut driver, Ports { host, guest }, Operation::Request, 4, 0, &[]);
         receive(&mut driver).0 == Operation::Response as u64
     };
     assert!(!call(8446, 1));

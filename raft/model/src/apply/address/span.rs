@@ -107,7 +107,8 @@ pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -
             let on =
                 device.nic().filter(|one| state.network_on(&instance.project, one).is_some_and(|on| on.is(network)));
             if on.is_some_and(|one| !one.fixes_ipv4() && (one.filter.ipv4 || one.logical.is_guarded())) {
-                let (instance, key) = (&instance.name, nic::IPV4_ADDRESS.name());
+                let instance = &instance.name;
+                let key = nic::IPV4_ADDRESS.name();
                 let why =
                     format!("device {name} of instance {instance} is filtered by its address: set its {key} first");
                 return Err(invalid("config", why));

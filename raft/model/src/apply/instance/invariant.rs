@@ -77,7 +77,7 @@ fn specified(state: &ClusterState, instance: &Instance, broken: &mut Vec<String>
         broken.push(format!("instance {} uses profile {profile}, which does not exist", instance.name));
     }
     let expanded = state.expanded_devices(&instance.project, &instance.spec);
-    let roots = broken_devices(state, &format!("instance {}", instance.name), (&instance.project, &expanded), broken);
+    let roots = broken_devices(state, &format!("instance {}", instance.name), &instance.project, &expanded, broken);
     if roots != 1 {
         broken.push(format!("instance {} has {roots} root disks", instance.name));
     }

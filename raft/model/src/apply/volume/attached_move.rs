@@ -40,7 +40,7 @@ pub(in crate::apply) fn check(
 }
 
 /// Assigns the volumes to their new owner.
-pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&CustomVolume], (owner, epoch): (NodeId, Epoch)) {
+pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&CustomVolume], owner: NodeId, epoch: Epoch) {
     for old in volumes {
         let new = CustomVolume { owner, epoch, ..(*old).clone() };
         state.volume_moves.remove(&new.id);

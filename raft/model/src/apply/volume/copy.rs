@@ -35,8 +35,8 @@ pub(super) fn check(
     if volume.content == Content::Block && volume.size() < copied {
         return Err(invalid("config.size", format!("is smaller than the disk {} that is copied", source.name)));
     }
-    let (planned, incoming): (BTreeSet<_>, BTreeSet<_>) =
-        (copy.snapshots.iter().map(|(_, new)| new).collect(), snapshots.iter().map(|snapshot| &snapshot.id).collect());
+    let planned: BTreeSet<_> = copy.snapshots.iter().map(|(_, new)| new).collect();
+    let incoming: BTreeSet<_> = snapshots.iter().map(|snapshot| &snapshot.id).collect();
     if planned != incoming || planned.len() != copy.snapshots.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }

@@ -25,7 +25,7 @@ pub(super) fn hand(state: &mut ClusterState, id: VolumeId, epoch: Epoch, to: Nod
 pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
     if volume.holds_name() {
-        attached_move::arrive(state, &[volume], (owner, epoch));
+        attached_move::arrive(state, &[volume], owner, epoch);
     } else {
         state.volume_moves.remove(&volume.id);
         state.volumes.insert(volume.id, CustomVolume { owner, epoch, ..volume.clone() });

@@ -67,7 +67,8 @@ pub(super) fn incoming(
     volume: VolumeId,
     snapshots: &[Snapshot<VolumeSpec>],
 ) -> Result<Vec<Snapshot<VolumeSpec>>, Rejected> {
-    let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
     let mut incoming = Vec::new();
     for snapshot in snapshots {
         if snapshot.volume != volume || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {

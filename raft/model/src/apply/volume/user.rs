@@ -60,8 +60,10 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             .filter(|volume| owner.is_none_or(|node| Volume::custom(state, volume).reachable_from(node)))
             .peekable();
         if here.peek().is_none() {
-            let (volume, pool) = (&first.name, &first.pool);
-            let (there, here) = (called(state, first.owner), owner.map_or("MEMBER", |owner| called(state, owner)));
+            let volume = &first.name;
+            let pool = &first.pool;
+            let there = called(state, first.owner);
+            let here = owner.map_or("MEMBER", |owner| called(state, owner));
             let why = format!(
                 "storage volume {volume} is on {there}, and instance {} is not. If nobody uses the volume, `basalt storage \
                  volume move {pool}/{volume} {pool}/{volume} --destination-target {here}` brings it there",
@@ -77,7 +79,8 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             let is_apart =
                 |mover: &&Instance| mover.id != instance.id && !mover.pending.moves_with.contains(&instance.id);
             if let Some(mover) = state.moving_with(volume.id).filter(is_apart) {
-                let (volume, mover) = (&volume.name, &mover.name);
+                let volume = &volume.name;
+                let mover = &mover.name;
                 return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
             }
             may_share(state, volume, Some(instance))?;
@@ -97,7 +100,8 @@ pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instan
     for (device, disk) in state.volume_disks(&new.project, &new.spec) {
         let is_kept = had.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
         let Some(volume) = state.volume_on(from, &old.project, &disk).filter(|_| is_kept) else { continue };
-        let (name, project) = (&volume.name, &new.project);
+        let name = &volume.name;
+        let project = &new.project;
         let why = match state.volume_project(project) == volume.project {
             true if from != to => {
                 let member = called(state, from);
@@ -137,7 +141,8 @@ pub(super) fn at_rest(state: &ClusterState, volume: &CustomVolume) -> Outcome {
             return Err(to.busy(&user.name));
         }
         if user.may_run() {
-            let (volume, user) = (&volume.name, &user.name);
+            let volume = &volume.name;
+            let user = &user.name;
             return Err(Rejected::Busy(format!("storage volume {volume} is used by instance {user}: stop it first")));
         }
     }
@@ -158,7 +163,8 @@ pub(super) fn follow(state: &mut ClusterState, old: &CustomVolume, new: &CustomV
         });
     }
     if let Some(user) = users.iter().find(|user| old.owner != new.owner && user.placement.owner().is_some()) {
-        let (volume, user) = (&old.name, &user.name);
+        let volume = &old.name;
+        let user = &user.name;
         let why =
             format!("storage volume {volume} is used by instance {user}, which stays on its member: detach it first");
         return Err(Rejected::Busy(why));

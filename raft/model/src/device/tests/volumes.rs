@@ -45,7 +45,8 @@ fn it_leads_nowhere_else() {
 
 #[test]
 fn devices_follow_their_volume() {
-    let (pool, name) = (PoolName::new("p").unwrap(), VolumeName::new("old data").unwrap());
+    let pool = PoolName::new("p").unwrap();
+    let name = VolumeName::new("old data").unwrap();
     for (pairs, is_it) in [
         (&[("type", "disk"), ("pool", "p"), ("source", "old data")][..], true),
         (VOLUME, true),

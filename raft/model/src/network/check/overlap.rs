@@ -23,7 +23,8 @@ pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
                 else {
                     continue;
                 };
-                let (one, other) = (one.shown_to(network), other.shown_to(network));
+                let one = one.shown_to(network);
+                let other = other.shown_to(network);
                 let why = format!("a peering cannot connect {one} and {other}, which overlap: use another subnet");
                 return Err(invalid(network.gateway_key(subnet.addr().is_ipv4()), why));
             }

@@ -17,7 +17,8 @@ use crate::{ClusterState, NetworkName};
 /// # Errors
 /// Gives the reason for the refusal.
 pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
-    let (own, prefix) = (net.addr(), net.prefix_len());
+    let own = net.addr();
+    let prefix = net.prefix_len();
     require((8..=30).contains(&prefix), || format!("{net}: the prefix length must be between 8 and 30"))?;
     let host = own != net.network() && own != net.broadcast();
     require(host, || format!("{net} is not the address of a host in its subnet"))
@@ -28,7 +29,8 @@ pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
 /// # Errors
 /// Gives the reason for the refusal.
 pub fn subnet6(net: Ipv6Net, chosen: bool) -> Result<(), String> {
-    let (own, prefix) = (net.addr(), net.prefix_len());
+    let own = net.addr();
+    let prefix = net.prefix_len();
     let usable = !own.is_multicast() && !own.is_unicast_link_local() && !own.is_loopback();
     require(usable && own != net.network(), || format!("{net} is not the address of a host in its subnet"))?;
     require(!chosen || prefix == 64, || format!("{net}: clients choose addresses in a /64 only"))?;
@@ -145,7 +147,8 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Opt
             wrong(ranges, require(all.all(inside), || format!("a range is not inside {}", subnet.trunc())))?;
         }
         let address = bridge::IPV6_ADDRESS.name();
-        let (dhcp, stateful) = (&bridge::IPV6_DHCP, &bridge::IPV6_DHCP_STATEFUL);
+        let dhcp = &bridge::IPV6_DHCP;
+        let stateful = &bridge::IPV6_DHCP_STATEFUL;
         if changed(&[address, dhcp.name(), stateful.name()]) {
             wrong(address, subnet6(subnet, dhcp.of(config) && !stateful.of(config)))?;
         }

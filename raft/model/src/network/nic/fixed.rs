@@ -78,8 +78,8 @@ impl<'a> Interface<'a> {
     /// say what the interface may send.
     fn check_fit(&self, ip: IpAddr) -> Outcome {
         let fit = match ip {
-            IpAddr::V4(ip) if self.network.subnet4().is_some() => fits(self.network, (Some(ip), None)),
-            IpAddr::V6(ip) if self.network.subnet6().is_some() => fits(self.network, (None, Some(ip))),
+            IpAddr::V4(ip) if self.network.subnet4().is_some() => fits(self.network, Some(ip), None),
+            IpAddr::V6(ip) if self.network.subnet6().is_some() => fits(self.network, None, Some(ip)),
             IpAddr::V4(_) | IpAddr::V6(_) => Ok(()),
         };
         fit.map_err(|wrong| invalid(&format!("devices.{}.{}", self.device, wrong.key), wrong.why))

@@ -15,7 +15,9 @@ fn entry(kind: &str, value: &str) -> Entry {
 fn with(name: &str, entries: Vec<Entry>) -> Zone {
     let mut zone = zone(&[]);
     let name = RecordName::new(name).unwrap();
-    let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(1));
+    let description = String::new();
+    let config = BTreeMap::new();
+    let generation = Generation(1);
     zone.records.insert(name.clone(), Record { name, description, config, entries, generation });
     zone
 }
@@ -104,7 +106,8 @@ fn entries_that_cannot_be_said_name_the_field() {
 
 #[test]
 fn an_alias_is_alone_and_nothing_is_there_twice() {
-    let (one, other) = (entry("A", "192.0.2.9"), entry("A", "192.0.2.10"));
+    let one = entry("A", "192.0.2.9");
+    let other = entry("A", "192.0.2.10");
     check(&with("www", vec![one.clone(), other]), 2).unwrap();
     check(&with("_sip._tcp", vec![entry("SRV", "0 5 5060 www")]), 2).unwrap();
     for (name, entries, field) in [

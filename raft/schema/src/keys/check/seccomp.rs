@@ -49,7 +49,9 @@ pub(super) fn rules(text: &str) -> Result<String, String> {
 pub(super) fn profile(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '\n');
     let mut part = || parts.next().unwrap_or_default();
-    let (version, policy, rest) = (part().trim(), part().trim(), part());
+    let version = part().trim();
+    let policy = part().trim();
+    let rest = part();
     let (kind, action) = policy.split_once(' ').unwrap_or((policy, ""));
     if version != "2" || !["allowlist", "denylist", "whitelist", "blacklist"].contains(&kind) {
         return Err("must begin with the line 2 and the line denylist or allowlist".into());

@@ -22,7 +22,8 @@ async fn guids(repository: &Repository, series: VolumeId) -> Vec<Guid> {
 
 /// Interrupts a run after every `step` calls to the store.
 async fn interrupt(step: usize, loses_reply: bool) {
-    let (mut calls, mut done) = (2, false);
+    let mut calls = 2;
+    let mut done = false;
     while !done {
         let bed = Bed::new(4, 100);
         let repository = bed.repository().await;
@@ -70,7 +71,7 @@ async fn a_group_that_has_lost_a_volume_is_damaged() {
     }
     repository.remove(volume(), guid(1)).await.unwrap();
     for day in 0..2 {
-        repository.check_group((SERIES, guid(day)), &[volume()]).await.unwrap();
+        repository.check_group(SERIES, guid(day), &[volume()]).await.unwrap();
     }
     let all = repository.saved(SERIES).await.unwrap();
     assert_eq!(Vec::from_iter(repository.damaged(SERIES, &all).await.unwrap()), [guid(1)]);

@@ -29,7 +29,8 @@ impl Retry {
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(20));
-        let (started, mut first_failure) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut first_failure = None;
         loop {
             let error = match request().await {
                 Err(error) if error.kind() == ErrorKind::Host => error,

@@ -84,7 +84,8 @@ impl BucketStore {
 
     /// `None` if the store does not list versions, or not for these credentials.
     async fn versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
-        let (mut all, mut after) = (Versions::new(), None::<(String, String)>);
+        let mut all = Versions::new();
+        let mut after = None::<(String, String)>;
         loop {
             // The library has no such action; an empty key addresses the bucket.
             let mut list = self.bucket.get_object(Some(&self.credentials), "");

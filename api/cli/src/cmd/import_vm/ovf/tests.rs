@@ -101,7 +101,8 @@ fn an_appliance_has_its_usual_size() {
 
 #[test]
 fn what_cannot_be_imported_is_refused() {
-    let (file, disk) = ("ovf:href=\"lab-disk001.vmdk\"", "ovf:diskId=\"vmdisk1\"");
+    let file = "ovf:href=\"lab-disk001.vmdk\"";
+    let disk = "ovf:diskId=\"vmdisk1\"";
     let system = "<VirtualSystem ovf:id=\"lab\">";
     for (old, new, why) in [
         ("Envelope", "Machine".to_owned(), "not an OVF"),

@@ -19,8 +19,8 @@ fn nic(mac: &str, network: &str) -> Nic {
 fn cluster(keys: bool) -> Cluster {
     let instance = json!({"common": {"keys": [{"security.csm": {}}]}});
     let buses = |list: &str| json!({"common": {"keys": [{"io.bus": {"longdesc": format!("Takes {list}.")}}]}});
-    let (disk, nic) =
-        (buses("`virtio-scsi`, `virtio-blk`, `nvme`, `sata`, `usb`"), buses("`virtio`, `e1000`, `e1000e`"));
+    let disk = buses("`virtio-scsi`, `virtio-blk`, `nvme`, `sata`, `usb`");
+    let nic = buses("`virtio`, `e1000`, `e1000e`");
     let all = if keys { json!({"instance": instance, "device-disk": disk, "device-nic": nic}) } else { json!({}) };
     let keys = serde_json::from_value(json!({"configs": all})).unwrap();
     let nic = map(&[("type", "nic"), ("network", "lan"), ("name", "eth0"), ("ipv4.address", "10.0.0.9")]);
@@ -164,7 +164,9 @@ fn networks_are_chosen_by_their_old_names() {
         let devices = nics(vm, &map(networks), &cluster.devices).map_err(|error| error.to_string())?;
         Ok::<_, String>(devices.values().map(|device| device["network"].clone()).collect::<Vec<_>>().join(" "))
     };
-    let (all, none, bare) = (cluster(true), Cluster::default(), Vm::default());
+    let all = cluster(true);
+    let none = Cluster::default();
+    let bare = Vm::default();
     assert_eq!(found(&vm(), &[("VM Network", "a"), ("", "b")], &none), Ok("a b".into()));
     assert_eq!(found(&vm(), &[], &all), Ok("lan lan".into()));
     assert_eq!(found(&bare, &[], &none), Ok(String::new()));

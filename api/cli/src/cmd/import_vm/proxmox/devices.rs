@@ -30,7 +30,7 @@ const MODELS: [(&str, &str); 6] = [
 const MEGABYTE: u32 = 1 << 20;
 
 /// Reads a disk or a CD drive: `VOLUME,size=32G`.
-pub(super) fn drive(vm: &mut Vm, (key, line): (&str, &str), bus: Option<Bus>) {
+pub(super) fn drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
     let mut options = Options::parse(line, "file");
     let volume = options.take("file").or_else(|| options.take("volume")).unwrap_or("none");
     let is_cd = options.take_as("media", |media| (media == "cdrom").then_some(())).is_some();

@@ -17,7 +17,9 @@ pub(super) struct File<'a> {
 impl<'a> File<'a> {
     pub(super) fn parse(text: &'a str) -> Self {
         let mut file = File::default();
-        let (mut section, mut notes, mut pending) = (None, Vec::new(), Vec::new());
+        let mut section = None;
+        let mut notes = Vec::new();
+        let mut pending = Vec::new();
         let is_pending = |section: &str| section.eq_ignore_ascii_case("pending");
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {

@@ -113,7 +113,8 @@ fn old_files_say_less() {
     );
     assert_eq!((vm.cpus, vm.memory, vm.name.as_str()), (Some(3), Some(512 << 20), ""));
     assert_eq!((vm.firmware, vm.is_windows), (Some(Firmware::Bios), true));
-    let (mac, keys) = (Some("bc:24:11:00:00:03".into()), map(&[("io.bus", "e1000")]));
+    let mac = Some("bc:24:11:00:00:03".into());
+    let keys = map(&[("io.bus", "e1000")]);
     assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_down: false, keys }]);
     assert_eq!(vm.left_out, ["the empty drive ide0"]);
 }

@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn an_entry_is_removed_by_its_type_and_value() {
         let entry = |kind: &str, value: &str| Entry { kind: kind.into(), ttl: 0, value: value.into() };
-        let (a, b) = (entry("A", "192.0.2.9"), entry("TXT", "192.0.2.9"));
+        let a = entry("A", "192.0.2.9");
+        let b = entry("TXT", "192.0.2.9");
         let mut record = Record { entries: vec![a, b.clone()], ..Record::default() };
         assert!(remove(&mut record, "A", "192.0.2.1").is_err());
         remove(&mut record, "a", "192.0.2.9").unwrap();

@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn a_single_word_is_a_device_or_a_path() {
         let place = |device: Option<&str>, path: Option<&str>| {
-            let (device, path) = (device.map(str::to_owned), path.map(str::to_owned));
+            let device = device.map(str::to_owned);
+            let path = path.map(str::to_owned);
             let wanted = Attach { pool: "p".into(), volume: "data".into(), owner: "c1".into(), device, path };
             let (name, path) = wanted.place();
             (name, path.map(str::to_owned))

@@ -19,16 +19,11 @@ pub(super) fn is_wanted(source: &Place, to: &Place) -> bool {
     split(&source.pool).or_else(|| split(&to.pool)).is_some()
 }
 
-pub(super) async fn copy(
-    context: &Context,
-    (source, to): (Place, Place),
-    members: &Members,
-    how: Source,
-) -> Result<()> {
+pub(super) async fn copy(context: &Context, source: Place, to: Place, members: &Members, how: Source) -> Result<()> {
     let (from, pool) = remote_copy::place(context, &source.pool)?;
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
     let path = Path::volumes(pool).segment(name).with_some("target", members.target.as_deref());
-    Box::pin(send(context, (&from, path, snapshot), &to, members, how)).await?;
+    Box::pin(send(context, &from, path, snapshot, &to, members, how)).await?;
     context.say(format!("Copied {} to {}", shown(&source), shown(&to)))
 }
 
@@ -52,7 +47,7 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
         };
         Box::pin(transfer.run(context)).await?;
     } else {
-        Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
+        Box::pin(send(context, &from, path.clone(), None, &to, members, Source::default())).await?;
     }
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
     deleted.with_context(|| format!("{} is complete, but {} still exists", shown(&to), shown(&source)))?;
@@ -77,7 +72,9 @@ fn shown(place: &Place) -> String {
 /// Copies the volume at `path`, or one of its snapshots.
 async fn send(
     context: &Context,
-    (from, path, snapshot): (&Client, Path, Option<&str>),
+    from: &Client,
+    path: Path,
+    snapshot: Option<&str>,
     to: &Place,
     members: &Members,
     how: Source,
@@ -86,7 +83,9 @@ async fn send(
     let (there, pool) = target(context, to, members)?;
     let mut config = volume.config;
     config.retain(|key, _| !key.starts_with(VOLATILE));
-    let (volume_only, name, pool) = (how.volume_only, to.name.clone(), pool.to_owned());
+    let volume_only = how.volume_only;
+    let name = to.name.clone();
+    let pool = pool.to_owned();
     let post = Post {
         name: name.clone(),
         kind: super::CUSTOM.to_owned(),
@@ -120,5 +119,5 @@ async fn send(
         post.source.secrets = other.secrets;
         there.start(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(remote_copy::copy(context, (from, &there), (members.mode, &doing), send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &there, members.mode, &doing, send, receive)).await
 }

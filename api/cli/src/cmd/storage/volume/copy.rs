@@ -43,10 +43,10 @@ pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Resu
     let Copy { source, to, members, volume_only, refresh, refresh_exclude_older } = args;
     let how = Source { volume_only, refresh, refresh_exclude_older, ..Source::default() };
     if between::is_wanted(&source, &to) {
-        return Box::pin(between::copy(context, (source, to), &members, how)).await;
+        return Box::pin(between::copy(context, source, to, &members, how)).await;
     }
     let done = format!("Copied {source} to {to}{}", members.suffix());
-    start(context, client, (source, to), &members, how).await?;
+    start(context, client, source, to, &members, how).await?;
     context.say(done)
 }
 
@@ -54,7 +54,8 @@ pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Resu
 async fn start(
     context: &Context,
     client: &Client,
-    (source, to): (Place, Place),
+    source: Place,
+    to: Place,
     members: &Members,
     how: Source,
 ) -> Result<()> {
@@ -84,7 +85,8 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
     if between::is_wanted(&source, &to) {
         return Box::pin(between::relocate(context, (source, to), &members)).await;
     }
-    let (doing, done) = (format!("Moving {}", source.name), format!("Moved {source} to {to}{}", members.suffix()));
+    let doing = format!("Moving {}", source.name);
+    let done = format!("Moved {source} to {to}{}", members.suffix());
     let path = Path::volumes(&source.pool).segment(&source.name);
     let Members { target, destination_target, target_project, .. } = members;
     let project = target_project.unwrap_or_default();

@@ -30,5 +30,5 @@ pub(super) async fn export(context: &Context, client: &Client, args: Export) -> 
         context.warn("an export is a backup archive, not an ISO image: only `storage volume import` can use the file");
     }
     let wanted = Post { volume_only: args.volume_only, ..args.format.request() };
-    save(context, client, (args.of.path(), args.of.volume.as_str()), args.to.as_deref(), wanted).await
+    save(context, client, args.of.path(), args.of.volume.as_str(), args.to.as_deref(), wanted).await
 }

@@ -81,14 +81,15 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
     let (location, command) = match command {
         Command::Push { mut paths, directories, set, location } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
-            let (client, target) = (location.client(client), Place::in_pool(&pool, &target));
-            return Box::pin(file::push(context, &client, (&paths, target), directories, set)).await;
+            let client = location.client(client);
+            let target = Place::in_pool(&pool, &target);
+            return Box::pin(file::push(context, &client, &paths, target, directories, set)).await;
         }
         Command::Pull { pool, mut paths, directories, dereference, from, location } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| from.select(Place::in_pool(&pool, path))).collect();
             let client = location.client(client);
-            return Box::pin(file::pull(context, &client, (sources, &target), directories, dereference.into())).await;
+            return Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await;
         }
         Command::Edit { pool, file, location } => {
             (location, file::Command::Edit { file: Place::in_pool(&pool, &file) })

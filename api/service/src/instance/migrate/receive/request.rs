@@ -155,7 +155,8 @@ impl ReceiveRequest {
         let (id, refresh, command) = match old {
             Some(old) => {
                 delete::may_be_replaced(call, old)?;
-                let (id, request) = (old.id, old.run.request + 1);
+                let id = old.id;
+                let request = old.run.request + 1;
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }

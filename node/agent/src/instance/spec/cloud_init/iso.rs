@@ -18,7 +18,8 @@ const NO_DATE: [u8; 17] = *b"0000000000000000\0";
 
 /// Returns an image with these files, which must be sorted by name and fit into one sector's list.
 pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
-    let (mut directory, mut content) = (Vec::new(), Vec::new());
+    let mut directory = Vec::new();
+    let mut content = Vec::new();
     for name in ITSELF {
         directory.extend(entry(name, DIRECTORY, SECTOR, true));
     }
@@ -94,7 +95,8 @@ fn both(number: usize) -> [u8; 8] {
 }
 
 fn both_short(number: u16) -> [u8; 4] {
-    let ([a, b], [c, d]) = (number.to_le_bytes(), number.to_be_bytes());
+    let [a, b] = number.to_le_bytes();
+    let [c, d] = number.to_be_bytes();
     [a, b, c, d]
 }
 

@@ -42,7 +42,8 @@ pub(in crate::network::bridges) fn of_cluster(network: &Network, mut ports: Vec<
         return Vec::new();
     }
     ports.sort_by_key(|port| (port.instance.created_at, port.instance.id, !port.is_primary));
-    let (mut names, mut found) = (Names::default(), Vec::new());
+    let mut names = Names::default();
+    let mut found = Vec::new();
     for port in ports {
         let Some(name) = names.take(port.instance) else { continue };
         let (ipv4, ipv6) = port.addresses();

@@ -35,7 +35,8 @@ struct Fake {
 
 impl Fake {
     fn answer(&mut self, message: &Value) -> Value {
-        let (command, arguments) = (message["execute"].as_str().unwrap(), &message["arguments"]);
+        let command = message["execute"].as_str().unwrap();
+        let arguments = &message["arguments"];
         let done = || json!({ "return": {} });
         match command {
             "blockdev-add" => {
@@ -85,7 +86,8 @@ impl Fake {
     }
 
     fn act(&mut self, action: &Value) {
-        let (kind, data) = (action["type"].as_str().unwrap(), &action["data"]);
+        let kind = action["type"].as_str().unwrap();
+        let data = &action["data"];
         let root = json!({ "node": "incus_root", "name": CHANGES });
         match kind {
             "block-dirty-bitmap-merge" => {
@@ -192,7 +194,10 @@ async fn nothing_of_a_move_stays_in_qemu() {
     let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let path = directory.path().join("root.img");
     std::fs::write(&path, "").unwrap();
-    let (name, medium, limits, io) = ("root".into(), Medium::Disk, DiskLimits::default(), DiskIo::default());
+    let name = "root".into();
+    let medium = Medium::Disk;
+    let limits = DiskLimits::default();
+    let io = DiskIo::default();
     let root = Drive { name, path, readonly: false, block: false, direct: false, size: 0, medium, limits, io };
     let disk = second(&root);
     let file = disk.open().unwrap();

@@ -31,11 +31,13 @@ async fn only_the_flag_of_requests_for_zeros_changes() {
         let stream = |flags| {
             let option = [&b"IHAVEOPT\0\0\0\x07"[..], &(data.len() as u32).to_be_bytes(), &data].concat();
             let with_data = [(1, 1), (HAS_PAYLOAD, 7)].map(|kind| [request(magic, kind, data.len()), data.clone()]);
-            let (read, zeros) = (request(magic, (0, 0), 512), request(magic, (flags, 6), 4096));
+            let read = request(magic, (0, 0), 512);
+            let zeros = request(magic, (flags, 6), 4096);
             let known = [vec![0, 0, 0, 3], option, zeros.clone(), with_data.concat().concat(), read, zeros];
             [&known.concat()[..], b"next", &data].concat()
         };
-        let (sent, mut received) = (stream(NO_HOLE | 1), Vec::new());
+        let sent = stream(NO_HOLE | 1);
+        let mut received = Vec::new();
         forward(&mut BufReader::with_capacity(3, &sent[..]), &mut received).await.unwrap();
         assert_eq!(received, stream(1));
     }
@@ -74,15 +76,15 @@ async fn export(disk: &Drive) {
 
 async fn migrate(source: &Drive, target: &Drive) {
     tokio::join!(export(source), export(target));
-    let (socket, (mut ours, theirs)) = (source.path.with_extension("line"), tokio::io::duplex(BUFFER));
+    let socket = source.path.with_extension("line");
+    let (mut ours, theirs) = tokio::io::duplex(BUFFER);
     ours.write_u8(READY).await.unwrap();
     let _target =
         spawn("target", connect_disks(target.path.with_extension("nbd"), vec![(ROOT.into(), Box::new(theirs))]));
-    let (listener, read) = (UnixListener::bind(&socket).unwrap(), second(source));
-    let (changes, file) = (
-        Changes { socket: source.path.with_extension("qmp"), device: ROOT.into() },
-        Source::File(read.open().unwrap()),
-    );
+    let listener = UnixListener::bind(&socket).unwrap();
+    let read = second(source);
+    let changes = Changes { socket: source.path.with_extension("qmp"), device: ROOT.into() };
+    let file = Source::File(read.open().unwrap());
     let accepted = async { pump("source", listener.accept().await.unwrap().0, Box::new(ours)) };
     let (connected, _source) = tokio::join!(changes.connect(&socket, &read, &file), accepted);
     connected.unwrap();

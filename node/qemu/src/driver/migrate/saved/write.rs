@@ -65,7 +65,7 @@ impl Engine {
 
     /// Has QEMU send the VM to a socket, which nobody else holds after that: its end is the end of the memory.
     async fn begin(&self, socket: File) -> Result<(), QmpError> {
-        send::begin(&mut self.qmp().await?, self.directory.path(), (false, PAUSE), Endpoint::Socket(socket)).await
+        send::begin(&mut self.qmp().await?, self.directory.path(), false, PAUSE, Endpoint::Socket(socket)).await
     }
 
     /// Waits until QEMU has sent everything.

@@ -16,7 +16,8 @@ fn network(state: &mut ClusterState, name: &str, kind: NetworkKind, pairs: &[(&s
 }
 
 fn zone(state: &mut ClusterState, name: &str, project: &str, pairs: &[(&str, &str)]) {
-    let (name, project) = (ZoneName::new(name).unwrap(), ProjectName::new(project).unwrap());
+    let name = ZoneName::new(name).unwrap();
+    let project = ProjectName::new(project).unwrap();
     state.zones.insert(name.clone(), Zone { config: map(pairs), ..Zone::new(name, project) });
 }
 
@@ -25,7 +26,9 @@ fn record(state: &mut ClusterState, name: &str, entries: &[(&str, u32, &str)]) {
     let entry =
         |(kind, ttl, value): &(&str, u32, &str)| Entry { kind: (*kind).into(), ttl: *ttl, value: (*value).into() };
     let name = RecordName::new(name).unwrap();
-    let (description, config, generation) = (String::new(), BTreeMap::new(), Generation(1));
+    let description = String::new();
+    let config = BTreeMap::new();
+    let generation = Generation(1);
     let entries = entries.iter().map(entry).collect();
     zone.records.insert(name.clone(), Record { name, description, config, entries, generation });
     state.zones.insert(zone.name.clone(), zone);

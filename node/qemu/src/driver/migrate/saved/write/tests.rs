@@ -15,7 +15,8 @@ const MEMORY: &[u8] = b"what the VM knows";
 /// Reads a command, and takes the file that comes with it.
 async fn read(client: &UnixStream, file: &mut Option<RawFd>) -> String {
     let receive = || -> io::Result<String> {
-        let (mut bytes, mut space) = ([0; 4096], nix::cmsg_space!([RawFd; 1]));
+        let mut bytes = [0; 4096];
+        let mut space = nix::cmsg_space!([RawFd; 1]);
         let mut parts = [IoSliceMut::new(&mut bytes)];
         let message = recvmsg::<()>(client.as_raw_fd(), &mut parts, Some(&mut space[..]), MsgFlags::empty())?;
         for control in message.cmsgs()? {
@@ -71,7 +72,8 @@ async fn save(far: Value, limit: Option<u64>) -> Result<Vec<u8>, String> {
     let found = memory::open(root.path()).unwrap();
     assert_eq!(found.is_some(), saved.is_ok());
     saved.map_err(|error| error.user_message())?;
-    let (mut all, mut memory) = (Vec::new(), found.unwrap().1);
+    let mut all = Vec::new();
+    let mut memory = found.unwrap().1;
     io::Read::read_to_end(&mut memory, &mut all).unwrap();
     Ok(all)
 }
