@@ -84,6 +84,7 @@ fn lintian_finds_no_errors() {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn packages_are_installed_upgraded_and_removed() {
     require!(missing());
     run("packages.sh", "alone", &[]);

@@ -54,6 +54,7 @@ async fn changed_blocks_are_reported() {
 
 /// Crashes, out-of-space conditions, and operator actions.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make deep"]
 async fn pools_survive() {
     with_pool(survive).await;
 }
